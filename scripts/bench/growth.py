@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """What millions of jobs cost: memory a job, submits a second, restart."""
 
 import argparse
@@ -58,7 +59,7 @@ its stream, too: it has just been started.
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="growth.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="growth.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--jobs", default="1000000", help="numbers of jobs, with commas between (default 1000000)")
     parser.add_argument("--payload", type=int, default=256, help="bytes of each (default 256)")
     parser.add_argument("--secs", type=int, default=5, help="seconds of each measurement (default 5)")
@@ -83,7 +84,7 @@ def bench(cluster, secs):
     words = ["bench", "submit", "--secs", str(secs), "--repeats", "3", "--no-floor", "--json"]
     answer = cluster.cli(*words, timeout=secs * 30 + 120)
     if answer.returncode != 0:
-        die(1, f"growth.sh: bench failed: {answer.stderr}")
+        die(1, f"growth.py: bench failed: {answer.stderr}")
     return json.loads(answer.stdout.splitlines()[-1])
 
 
@@ -96,7 +97,7 @@ def fill(cluster, count, payload):
         now = min(left, CHUNK)
         answer = cluster.cli("submit", "--batch", "-", given="\n".join([line] * now), timeout=600)
         if answer.returncode != 0:
-            die(1, f"growth.sh: a batch was refused: {answer.stderr[-500:]}")
+            die(1, f"growth.py: a batch was refused: {answer.stderr[-500:]}")
         left -= now
     return time.monotonic() - began
 
@@ -163,7 +164,7 @@ def metric(cluster, node, name):
         page = answer.read().decode()
     found = re.search(rf"^raftq_{name} (\d+)", page, re.M)
     if not found:
-        die(1, f"growth.sh: node {node} tells no raftq_{name}")
+        die(1, f"growth.py: node {node} tells no raftq_{name}")
     return int(found[1])
 
 
@@ -190,7 +191,7 @@ def window(cluster, watch, at=None):
         child.kill()
         child.wait()
     if child.returncode != 0:
-        die(1, f"growth.sh: bench failed: {''.join(told)}{rest}")
+        die(1, f"growth.py: bench failed: {''.join(told)}{rest}")
     kinds = {kind for kind in watch.spans if watch.overlaps(kind, begin, begin + WINDOW_S)}
     return json.loads(out.splitlines()[-1])["p99_ms"], kinds
 
@@ -210,7 +211,7 @@ def away_and_back(cluster, watch, lead_s):
     end = time.monotonic() + WINDOWS_S
     while raft(cluster, leader, "first_index") <= last + 1:
         if time.monotonic() > end:
-            die(1, f"growth.sh: the leader has let go of no log within {WINDOWS_S} s")
+            die(1, f"growth.py: the leader has let go of no log within {WINDOWS_S} s")
         window(cluster, watch)
     started = []
 
@@ -223,7 +224,7 @@ def away_and_back(cluster, watch, lead_s):
     end = time.monotonic() + READY_S
     while cluster.values(follower).get("ready") != "true":
         if time.monotonic() > end:
-            die(1, f"growth.sh: node {follower} is not ready within {READY_S} s")
+            die(1, f"growth.py: node {follower} is not ready within {READY_S} s")
         windows.append(window(cluster, watch))
     began = watch.began(STREAMED, started[0])
     return [p99 for p99, kinds in windows if STREAMED in kinds], began and began - started[0]
@@ -271,7 +272,8 @@ def measure(cluster, options):
     empty = bench(cluster, options.secs)
     taken = lambda figures: round(figures["stolen_cores"], 2)  # by the host: near 0, or the machine was busy
     say(json.dumps({"jobs": 0, "per_s": round(empty["per_s"]), "p99_ms": empty["p99_ms"], "stolen_cores": taken(empty)}))
-    for jobs in [int(number) for number in options.jobs.split(",")]:
+    sizes = [int(number) for number in options.jobs.split(",")]
+    for jobs in sizes:
         start_new(cluster)
         base = max(memory(cluster).values())
         took = fill(cluster, jobs, options.payload)
@@ -287,6 +289,10 @@ def measure(cluster, options):
         }))
         if options.windows > 0:
             say(json.dumps({"jobs": jobs, **under_snapshots(cluster, options)}))
+    say(
+        f"growth: {sum(sizes)} jobs submitted; with {jobs} resident, {round((full - base) / jobs)} bytes per job,"
+        f" {figures['per_s'] / empty['per_s']:.2f} of the empty queue's submit rate, ready {ready:.1f} s after a restart"
+    )
 
 
 def main():

@@ -1,4 +1,5 @@
-"""Commands under faults: the options of commands.sh, and what it says of a run."""
+#!/usr/bin/env python3
+"""Commands under faults: the options of commands.py, and what it says of a run."""
 
 import argparse
 import os
@@ -9,6 +10,11 @@ import sys
 import tempfile
 from collections import Counter
 from pathlib import Path
+
+# Before the imports below, which older interpreters cannot load.
+if sys.version_info < (3, 10) or subprocess.run('bash -c "((BASH_VERSINFO >= 5))"', shell=True).returncode != 0:
+    print("commands.py: CANNOT RUN: it needs Python 3.10 and bash 5", file=sys.stderr)
+    sys.exit(77)
 
 from commands_faults import OF_HOSTS, STOPS
 from commands_judge import EXCUSES, judge
@@ -30,12 +36,12 @@ HELP = """
 Real nodes and two `raftq worker --exec` run commands of 0.05 to 8 s while they, their guards, their commands and the whole
 cluster are killed, frozen and stopped. No command may run beside its successor, lose output, run again after it has
 completed, or pay an attempt for a stop in order; every job must end, and nothing may be left running. Exit code 1: one of
-these promises is broken, and the run's directory is kept.
+these promises is broken, and the run's directory is kept. Exit code 77: Python 3.10 or bash 5 is missing.
 """
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="commands.sh", description=HELP)
+    parser = argparse.ArgumentParser(prog="commands.py", description=HELP)
     parser.add_argument("--minutes", type=float, default=1, help="how long faults go on (default 1)")
     parser.add_argument("--nodes", type=int, choices=(3, 5, 7), default=3, help="nodes of the cluster (default 3)")
     parser.add_argument("--seed", type=int, default=1, help="which faults hit whom (default 1)")
@@ -58,7 +64,7 @@ def parse() -> argparse.Namespace:
 
 def build() -> str:
     if subprocess.run(["cargo", "build", "--release", "--locked", "--quiet"], cwd=ROOT).returncode != 0:
-        sys.exit("commands.sh: the program does not build")
+        sys.exit("commands.py: the program does not build")
     return str(ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release" / "raftq")
 
 
@@ -109,7 +115,7 @@ def main() -> int:
     if is_green and not options.keep:
         shutil.rmtree(folder)
     else:
-        print(f"commands.sh: the files of --nodes {options.nodes} --seed {options.seed} are in {folder}", file=sys.stderr)
+        print(f"commands.py: the files of --nodes {options.nodes} --seed {options.seed} are in {folder}", file=sys.stderr)
     return 0 if is_green else 1
 
 

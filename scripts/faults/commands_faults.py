@@ -1,4 +1,4 @@
-"""The faults of commands.sh, in rounds; stops in order have rounds of their own, so that no kill can excuse what they cost."""
+"""The faults of commands.py, in rounds; stops in order have rounds of their own, so that no kill can excuse what they cost."""
 
 import random
 import time

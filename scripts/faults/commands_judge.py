@@ -1,4 +1,4 @@
-"""The judge of commands.sh: holds what commands wrote against what the cluster told, and touches no process."""
+"""The judge of commands.py: holds what commands wrote against what the cluster told, and touches no process."""
 
 from collections import Counter
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The jobs of commands.sh: the command that they run, and the client that keeps every slot busy with them."""
+"""The jobs of commands.py: the command that they run, and the client that keeps every slot busy with them."""
 
 import json
 import os

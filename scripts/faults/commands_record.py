@@ -1,4 +1,4 @@
-"""What a run of commands.sh leaves for its judge; times are seconds of the wall clock."""
+"""What a run of commands.py leaves for its judge; times are seconds of the wall clock."""
 
 import json
 from dataclasses import asdict, dataclass, field

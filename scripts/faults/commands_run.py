@@ -1,4 +1,4 @@
-"""One run of commands.sh: load and faults, then calm, and a record of everything that the judge needs."""
+"""One run of commands.py: load and faults, then calm, and a record of everything that the judge needs."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Doctored records for the judge of commands.sh: every check goes red, and every excuse ends where it should."""
+"""Doctored records for the judge of commands.py: every check goes red, and every excuse ends where it should."""
 
 from collections.abc import Iterator
 from dataclasses import replace

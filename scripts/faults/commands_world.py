@@ -1,4 +1,4 @@
-"""The processes of commands.sh: nodes, workers, and whatever descends from them; no other process is ever signalled."""
+"""The processes of commands.py: nodes, workers, and whatever descends from them; no other process is ever signalled."""
 
 import ctypes
 import json

@@ -44,8 +44,8 @@ def program(profile="release"):
     given = os.environ.get("RAFTQ")
     if given:
         return given
-    subprocess.run(["cargo", "build", "--profile", profile, "--locked", "--quiet"], cwd=HERE, check=True)
-    target = Path(os.environ.get("CARGO_TARGET_DIR", HERE / "target"))
+    target = Path(os.environ.get("CARGO_TARGET_DIR", HERE / "target")).absolute()
+    subprocess.run(["cargo", "build", "--profile", profile, "--locked", "--quiet", "--target-dir", target], cwd=HERE, check=True)
     return str(target / profile / "raftq")
 
 

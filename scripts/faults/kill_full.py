@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """kill -9 at full load: what was acknowledged is there afterwards, all of it, on every node."""
 
 import argparse
@@ -40,7 +41,7 @@ def positive(text):
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="kill_full.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="kill_full.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--kills", type=positive, default=20, help="times that nodes are killed (default 20)")
     parser.add_argument("--jobs", type=positive, default=JOBS_MAX, help=f"start a new cluster after this many jobs (default {JOBS_MAX})")
     parser.add_argument("--nodes", type=int, default=3, help="nodes of the cluster (default 3)")
@@ -120,7 +121,7 @@ def round_of(options, folder, first, dice):
 def main():
     options = parse()
     if not 3 <= options.nodes <= 7:
-        die(2, "kill_full.sh: --nodes is 3 to 7")
+        die(2, "kill_full.py: --nodes is 3 to 7")
     end_on_signals()
     dice = random.Random(options.seed)
     folder = Path(tempfile.mkdtemp(prefix="raftq-kill-full-", dir=options.dir))
@@ -131,13 +132,13 @@ def main():
             kills, killed, jobs, took = kills + some[0], killed + some[1], jobs + some[2], took + some[3]
             shutil.rmtree(folder, ignore_errors=True)
     except Lost as broken:
-        die(1, f"kill_full.sh: {broken}\nrepeat it: scripts/faults/kill_full.sh --nodes {options.nodes} --jobs {options.jobs} --seed {options.seed}; data in {folder}")
+        die(1, f"kill_full.py: {broken}\nrepeat it: scripts/faults/kill_full.py --nodes {options.nodes} --jobs {options.jobs} --seed {options.seed}; data in {folder}")
     except (CannotLook, subprocess.SubprocessError) as unknown:
         shutil.rmtree(folder, ignore_errors=True)
-        die(2, f"kill_full.sh: nobody knows whether all jobs are there: {unknown}")
+        die(2, f"kill_full.py: nobody knows whether all jobs are there: {unknown}")
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
-        die(130, "kill_full.sh: interrupted")
+        die(130, "kill_full.py: interrupted")
     shutil.rmtree(folder, ignore_errors=True)
     say(f"kill_full: {kills} kills, {killed} nodes killed, {jobs} jobs acknowledged at {jobs / took:.0f} a second, 0 lost")
 

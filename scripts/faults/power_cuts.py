@@ -1,6 +1,8 @@
+#!/usr/bin/env python3
 """Power cuts on real file systems: each node on a loop mount of its own, shut down without a flush, and mounted again."""
 
 import argparse
+import ctypes
 import fcntl
 import os
 import random
@@ -14,7 +16,7 @@ import time
 from pathlib import Path
 
 from disk_world import (
-    CANNOT_RUN, Cluster, Load, Lost, Progress, check_acked, check_all, compile_shim, die, end_on_signals, held_by, program, say, until,
+    CANNOT_RUN, HERE, Cluster, Load, Lost, Progress, check_acked, check_all, compile_shim, die, end_on_signals, held_by, program, say, until,
 )
 
 NODES = 3
@@ -25,6 +27,8 @@ CUTS_PER_CLUSTER = 10
 # FS_IOC_SHUTDOWN of linux/fs.h: the file system forgets all that is not on its disk, as a power cut makes it.
 FS_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
+
+CLONE_NEWNS = 0x20000
 
 # Sparse, so that only what is written takes room. XFS makes none below 300 MB.
 IMAGE_BYTES = {"ext4": 160 << 20, "xfs": 320 << 20}
@@ -54,7 +58,7 @@ here (no root, no loop devices, no mkfs), and says why.
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="power_cuts.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="power_cuts.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--fs", choices=sorted(MAKE), default="ext4")
     parser.add_argument("--cuts", type=int, default=5, help="cuts in all, those of former runs included (default 5)")
     parser.add_argument("--fresh", action="store_true", help="forget the figures of former runs")
@@ -77,7 +81,13 @@ def require(filesystem):
         if not shutil.which(tool):
             missing.append(tool + (f" (apt-get install {package})" if tool.startswith("mkfs") else ""))
     if missing:
-        die(CANNOT_RUN, f"power_cuts.sh: CANNOT RUN on {filesystem}: missing: {', '.join(missing)}")
+        die(CANNOT_RUN, f"power_cuts.py: CANNOT RUN on {filesystem}: missing: {', '.join(missing)}")
+
+
+def enter_mount_namespace():
+    """Keeps the mounts private where the system allows it, so that they end with the script, however it ends."""
+    if ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0:
+        subprocess.run(["mount", "--make-rprivate", "/"])
 
 
 class Disks:
@@ -298,7 +308,7 @@ def live_one_cluster(options, progress):
     except (Lost, subprocess.CalledProcessError) as broken:
         for log in sorted(Path(folder).glob("node*.log")):
             say(f"--- {log}\n" + log.read_text(errors="replace")[-1500:])
-        die(1, f"power_cuts.sh: BROKEN at cut {progress.get('cuts') + 1}: {broken}\nDisks and logs are kept in {folder}")
+        die(1, f"power_cuts.py: BROKEN at cut {progress.get('cuts') + 1}: {broken}\nDisks and logs are kept in {folder}")
     finally:
         run.end()
     shutil.rmtree(folder)
@@ -317,16 +327,17 @@ def see_it_go_red(options):
     finally:
         run.end()
         shutil.rmtree(folder, ignore_errors=True)
-    die(1, f"power_cuts.sh: syncs did nothing, and {options.cuts} cuts lost nothing: the checks see nothing")
+    die(1, f"power_cuts.py: syncs did nothing, and {options.cuts} cuts lost nothing: the checks see nothing")
 
 
 def main():
     options = parse()
     require(options.fs)
+    enter_mount_namespace()
     end_on_signals()
     if options.lying_disk:
         return see_it_go_red(options)
-    progress = Progress(options.state or f"target/power-cuts-{options.fs}.json", options.fresh)
+    progress = Progress(options.state or HERE / f"target/power-cuts-{options.fs}.json", options.fresh)
     while progress.get("cuts") < options.cuts:
         live_one_cluster(options, progress)
     figures = progress.figures

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """The n-th write or sync of a real node fails: it stops with the reason, acknowledges nothing after, and comes back whole."""
 
 import argparse
@@ -10,7 +11,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from disk_world import Cluster, Load, Lost, Progress, check_acked, check_all, compile_shim, die, end_on_signals, program, say, until
+from disk_world import HERE, Cluster, Load, Lost, Progress, check_acked, check_all, compile_shim, die, end_on_signals, program, say, until
 
 NODES = 3
 
@@ -46,11 +47,11 @@ It goes on where it stopped, toward --to, and tells the figures of all its runs.
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="sync_errors.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="sync_errors.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--to", type=int, default=20, help="the last n (default 20)")
     parser.add_argument("--kind", choices=sorted(KINDS), action="append", help="only this kind; may be repeated")
     parser.add_argument("--fresh", action="store_true", help="forget former runs, begin at n = 1")
-    parser.add_argument("--state", default="target/sync-errors.json", help="where figures are kept")
+    parser.add_argument("--state", default=HERE / "target/sync-errors.json", help="where figures are kept (default target/sync-errors.json)")
     return parser.parse_args()
 
 
@@ -166,7 +167,7 @@ def live_one_cluster(shim, progress, cycles):
     except (Lost, subprocess.CalledProcessError) as broken:
         for log in sorted(Path(folder).glob("node*.log")):
             say(f"--- {log}\n" + log.read_text(errors="replace")[-1500:])
-        die(1, f"sync_errors.sh: BROKEN: {broken}\nDirectories and logs are kept in {folder}")
+        die(1, f"sync_errors.py: BROKEN: {broken}\nDirectories and logs are kept in {folder}")
     finally:
         if run:
             run.end()

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Rolling upgrades: nodes of a cluster under load run a newer program, one after the other, and go back to the older."""
 
 from __future__ import annotations
@@ -693,7 +694,7 @@ def released(commit: str, profile: str = "release") -> str:
     found = git("rev-parse", "--verify", "--quiet", "--short=7", f"{commit}^{{commit}}")
     if found.returncode != 0:
         code, what_to_do = missing(commit)
-        die(code, f"upgrade.sh: {what_to_do}")
+        die(code, f"upgrade.py: {what_to_do}")
     name = found.stdout.strip()
     target = Path(os.environ.get("CARGO_TARGET_DIR", HERE / "target")).resolve() / "released"
     kept, source = target / name / f"raftq-{profile}", target / name / "source"
@@ -742,7 +743,7 @@ def number(text: str) -> int:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="upgrade.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="upgrade.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--from", dest="commit", metavar="COMMIT", default=RELEASED, help=f"the commit of the older version (default {RELEASED})")
     add("--old", metavar="FILE", help="the older program itself, instead of --from")
@@ -756,7 +757,7 @@ def parse() -> argparse.Namespace:
 
 def raftq_at(path: str) -> str:
     """Returns the absolute path of a program that was given."""
-    found = shutil.which(path) or die(2, f"upgrade.sh: {path} is no program")
+    found = shutil.which(path) or die(2, f"upgrade.py: {path} is no program")
     return str(Path(found).absolute())
 
 
@@ -812,18 +813,18 @@ def main() -> None:
     older = raftq_at(given) if given else released(options.commit)
     newer = raftq_at(options.new or program())
     if runs_packages(older) and (tool := missing_tool()):
-        die(MISSING_TOOL, f"upgrade.sh: CANNOT RUN: the released packages need {tool}")
+        die(MISSING_TOOL, f"upgrade.py: CANNOT RUN: the released packages need {tool}")
     folder = Path(tempfile.mkdtemp(prefix="raftq-upgrade-", dir=options.dir))
     try:
         came_to = play(options, older, newer, folder)
     except Lost as broken:
-        die(1, f"upgrade.sh: {broken}\ndata in {folder}")
+        die(1, f"upgrade.py: {broken}\ndata in {folder}")
     except (CannotLook, subprocess.SubprocessError) as unknown:
         shutil.rmtree(folder, ignore_errors=True)
-        die(2, f"upgrade.sh: nobody knows whether all is well: {unknown}")
+        die(2, f"upgrade.py: nobody knows whether all is well: {unknown}")
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
-        die(130, "upgrade.sh: interrupted")
+        die(130, "upgrade.py: interrupted")
     shutil.rmtree(folder, ignore_errors=True)
     say(came_to)
 
