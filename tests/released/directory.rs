@@ -219,10 +219,17 @@ fn holds(found: &Value, then: &Value) -> bool {
     }
 }
 
-/// Reads all files of a directory.
+/// Reads all files below a directory.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
-    files.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    let mut found = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()) {
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else {
+            found.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    found
 }
 
 #[test]
@@ -243,6 +250,11 @@ fn directory_of_04e96b8_opens_intact_across_restarts() {
 #[test]
 fn directory_of_8e84b4f_opens_intact_across_restarts() {
     check_across_restarts("8e84b4f", 3);
+}
+
+#[test]
+fn directory_of_4c6ec0e_opens_intact_across_restarts() {
+    check_across_restarts("4c6ec0e", 4);
 }
 
 fn check_across_restarts(release: &str, large_jobs: usize) {
@@ -267,6 +279,13 @@ fn backup_of_8e84b4f_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 109, "level": 7, "jobs": 4031, "crons": 4, "tokens": 2});
     check_backup("8e84b4f", &summary, 3);
+}
+
+#[test]
+fn backup_of_4c6ec0e_is_restored_intact() {
+    let summary =
+        serde_json::json!({"index": 118, "level": 8, "jobs": 4034, "crons": 5, "tokens": 2});
+    check_backup("4c6ec0e", &summary, 4);
 }
 
 fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
@@ -295,6 +314,11 @@ fn directory_of_04e96b8_is_healthy_to_the_doctor() {
 #[test]
 fn directory_of_8e84b4f_is_healthy_to_the_doctor() {
     check_with_doctor("8e84b4f", (87, 110));
+}
+
+#[test]
+fn directory_of_4c6ec0e_is_healthy_to_the_doctor() {
+    check_with_doctor("4c6ec0e", (93, 119));
 }
 
 /// Checks that `doctor` finds a healthy log with these first and last indexes, and changes nothing.

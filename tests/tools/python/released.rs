@@ -15,15 +15,20 @@ pub(crate) fn tests() -> Vec<Test> {
             python_file_of_43d448b_works_at_this_node,
             python_file_of_04e96b8_works_at_this_node,
             python_file_of_8e84b4f_works_at_this_node,
+            python_file_of_4c6ec0e_works_at_this_node,
             python_program_of_43d448b_works_with_the_file_of_today,
             python_command_line_of_43d448b_works_at_this_node,
             python_command_line_of_04e96b8_works_at_this_node,
             python_command_line_of_8e84b4f_works_at_this_node,
+            python_command_line_of_4c6ec0e_works_at_this_node,
             python_package_of_8e84b4f_runs_tasks,
+            python_package_of_4c6ec0e_runs_tasks,
             python_tasks_of_8e84b4f_run_with_the_current_package,
+            python_tasks_of_4c6ec0e_run_with_the_current_package,
         }
         [NODE_JS] => {
             nodejs_package_of_8e84b4f_runs_tasks,
+            nodejs_package_of_4c6ec0e_runs_tasks,
         }
     }
 }
@@ -67,6 +72,10 @@ fn python_file_of_8e84b4f_works_at_this_node() {
     run_program("released python", release_dir("8e84b4f").to_str().unwrap());
 }
 
+fn python_file_of_4c6ec0e_works_at_this_node() {
+    run_program("released python", release_dir("4c6ec0e").to_str().unwrap());
+}
+
 fn python_program_of_43d448b_works_with_the_file_of_today() {
     run_program("released program", python_path());
 }
@@ -81,6 +90,10 @@ fn python_command_line_of_04e96b8_works_at_this_node() {
 
 fn python_command_line_of_8e84b4f_works_at_this_node() {
     run_subcommands("8e84b4f");
+}
+
+fn python_command_line_of_4c6ec0e_works_at_this_node() {
+    run_subcommands("4c6ec0e");
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
@@ -120,24 +133,49 @@ fn run_subcommands(release: &str) {
 }
 
 fn python_package_of_8e84b4f_runs_tasks() {
-    run_tasks(|packages| python_tasks(&packages.join("python")));
+    run_released_python_package("8e84b4f");
+}
+
+fn python_package_of_4c6ec0e_runs_tasks() {
+    run_released_python_package("4c6ec0e");
 }
 
 fn python_tasks_of_8e84b4f_run_with_the_current_package() {
-    run_tasks(|_| python_tasks(&Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python")));
+    run_current_python_package("8e84b4f");
+}
+
+fn python_tasks_of_4c6ec0e_run_with_the_current_package() {
+    run_current_python_package("4c6ec0e");
 }
 
 fn nodejs_package_of_8e84b4f_runs_tasks() {
-    run_tasks(|packages| {
+    run_released_nodejs_package("8e84b4f");
+}
+
+fn nodejs_package_of_4c6ec0e_runs_tasks() {
+    run_released_nodejs_package("4c6ec0e");
+}
+
+fn run_released_python_package(release: &str) {
+    run_tasks(release, |packages| python_tasks(release, &packages.join("python")));
+}
+
+fn run_current_python_package(release: &str) {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python");
+    run_tasks(release, |_| python_tasks(release, &package));
+}
+
+fn run_released_nodejs_package(release: &str) {
+    run_tasks(release, |packages| {
         let mut node = Command::new("node");
-        node.arg(release_dir("8e84b4f").join("tasks.cjs"));
+        node.arg(release_dir(release).join("tasks.cjs"));
         node.env("NODE_PATH", packages.join("node_modules"));
         node
     });
 }
 
-fn python_tasks(search_path: &Path) -> Command {
-    let source = fs::read_to_string(release_dir("8e84b4f").join("tasks.py")).unwrap();
+fn python_tasks(release: &str, search_path: &Path) -> Command {
+    let source = fs::read_to_string(release_dir(release).join("tasks.py")).unwrap();
     let mut python = interpreter();
     python.arg("-c").arg(source).env("PYTHONPATH", search_path);
     python
@@ -145,9 +183,9 @@ fn python_tasks(search_path: &Path) -> Command {
 
 /// Runs a task program as a worker and as a submitter. `program` receives the directory of the
 /// released packages.
-fn run_tasks(program: impl Fn(&Path) -> Command) {
+fn run_tasks(release: &str, program: impl Fn(&Path) -> Command) {
     let (cluster, dir) = (started("released tasks"), scratch("released packages"));
-    let archive = release_dir("8e84b4f").join("packages.tar.gz");
+    let archive = release_dir(release).join("packages.tar.gz");
     let unpacked = Command::new("tar").arg("xzf").arg(archive).arg("-C").arg(&dir).status();
     assert!(unpacked.unwrap().success());
     let command = |role: &str| {
