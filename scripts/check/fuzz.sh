@@ -41,7 +41,7 @@ if [ -z "${FUZZ_NO_BUILD:-}" ]; then
 fi
 host=$(rustc -vV | sed -n 's/^host: //p')
 
-crashed=0
+crashed=0 total=0
 printf '%-14s %14s %14s %8s %10s %8s\n' target 'this run' 'in all' crashes exec/s coverage
 for target in "${targets[@]}"; do
     mkdir -p "$state/found/$target" "$state/crashes/$target" "$state/count"
@@ -61,6 +61,7 @@ for target in "${targets[@]}"; do
     rate=$(sed -n 's/^stat::average_exec_per_sec: *//p' "$log")
     coverage=$(grep -o 'cov: [0-9]*' "$log" | tail -n 1 | cut -d' ' -f2 || true)
     echo $((before + ${runs:-0})) >"$count"
+    total=$((total + ${runs:-0}))
     crashes=$(find "$state/crashes/$target" -type f | wc -l)
     printf '%-14s %14s %14s %8s %10s %8s\n' \
         "$target" "${runs:-0}" "$(cat "$count")" "$crashes" "${rate:-0}" "${coverage:-0}"
@@ -70,4 +71,5 @@ for target in "${targets[@]}"; do
         echo "    the inputs: $state/crashes/$target; what was said: $log"
     fi
 done
+[ "$crashed" = 1 ] || echo "${#targets[@]} targets, $total executions, 0 crashes"
 exit "$crashed"

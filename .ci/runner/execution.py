@@ -1,0 +1,165 @@
+"""Runs parts as process groups, as many at a time as their loads allow."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import os
+import re
+import shutil
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+from records import FAILED, INTERRUPTED, PASSED, SKIPPED, Record, Records, Source
+from table import Part
+
+# The exit code with which a part reports that this machine cannot run it.
+CANNOT_RUN = 77
+LIGHT_PARTS_MAX = 2
+# A part that takes this many times its usual duration, and at least half an hour, has hung.
+SLOWDOWN_MAX = 8
+TIMEOUT_MIN_S = 1800
+# How long a part has to clean up after SIGTERM.
+CLEANUP_S = 30
+POLL_S = 0.05
+FAILURE_LINES = 200
+
+
+@dataclasses.dataclass
+class _Running:
+    part: Part
+    process: subprocess.Popen[bytes]
+    log: Path
+    started: float
+    # When the part gets its next signal.
+    deadline: float
+    # The outcome of a part that the runner has stopped, whatever its exit code.
+    stopped_as: str = ""
+
+    def send(self, number: signal.Signals) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+
+    def stop(self, outcome: str) -> None:
+        if not self.stopped_as:
+            self.stopped_as, self.deadline = outcome, time.monotonic() + CLEANUP_S
+            self.send(signal.SIGTERM)
+
+
+class Execution:
+    """One run. `finished` has the record of each part that has ended."""
+
+    def __init__(self, source: Source, records: Records, directory: Path) -> None:
+        self._source, self._records, self._directory = source, records, directory
+        self._running: list[_Running] = []
+        self.finished: dict[str, Record] = {}
+        self.is_interrupted = False
+
+    def start(self, part: Part, resumes: bool) -> None:
+        """Starts a part when there is room for it. If it resumes, it keeps its `$STATE`."""
+        while not self._has_room(part):
+            self._poll()
+        if self.is_interrupted:
+            return
+        if broken := [name for name in part.after if self.finished[name].outcome != PASSED]:
+            return self.skip(part, f"it needs {', '.join(broken)}")
+        state, log = self._directory / "state" / part.name, self._directory / "logs" / part.name
+        if not resumes and state.exists():
+            shutil.rmtree(state)
+        state.mkdir(parents=True, exist_ok=True)
+        log.parent.mkdir(exist_ok=True)
+        # This record stands if the runner is killed.
+        self._records.put(part.name, self._record(INTERRUPTED))
+        print(f"== {part.name}: {'resumed' if resumes else 'started'}; output in {log}", flush=True)
+        priority = ["nice", "-n", "19"] if part.load == "idle" else []
+        with log.open("wb") as output:
+            process = subprocess.Popen(
+                [*priority, "bash", "-euo", "pipefail", "-c", part.run],
+                env={**os.environ, "STATE": str(state)},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                process_group=0,
+            )
+        now, timeout = time.monotonic(), max(TIMEOUT_MIN_S, SLOWDOWN_MAX * 60 * part.minutes)
+        self._running.append(_Running(part, process, log, now, now + timeout))
+
+    def skip(self, part: Part, reason: str) -> None:
+        self.finished[part.name] = self._record(SKIPPED, reason)
+        print(f"== {part.name}: skipped, because {reason}", flush=True)
+
+    def wait(self) -> None:
+        while self._running:
+            self._poll()
+
+    def _has_room(self, part: Part) -> bool:
+        loads = [it.part.load for it in self._running if it.part.load != "idle"]
+        if part.load == "heavy":
+            return not loads
+        if part.load == "light":
+            return "heavy" not in loads and len(loads) < LIGHT_PARTS_MAX
+        # An idle part starts with the part after it, so that the table decides what it runs beside.
+        return "heavy" not in loads
+
+    def _poll(self) -> None:
+        time.sleep(POLL_S)
+        for running in list(self._running):
+            if self.is_interrupted:
+                running.stop(INTERRUPTED)
+            if time.monotonic() > running.deadline:
+                running.send(signal.SIGKILL) if running.stopped_as else running.stop(FAILED)
+            pid, status, usage = os.wait4(running.process.pid, os.WNOHANG)
+            if pid:
+                running.process.returncode = os.waitstatus_to_exitcode(status)
+                self._running.remove(running)
+                self._end_group(running)
+                self._finish(running, usage.ru_utime + usage.ru_stime, usage.ru_maxrss >> 10)
+
+    @staticmethod
+    def _end_group(running: _Running) -> None:
+        """Waits for the rest of a stopped part, which may still be cleaning up, and kills it."""
+        with contextlib.suppress(ProcessLookupError):
+            while running.stopped_as and time.monotonic() < running.deadline:
+                os.killpg(running.process.pid, 0)
+                time.sleep(POLL_S)
+        running.send(signal.SIGKILL)
+
+    def _finish(self, running: _Running, cpu_seconds: float, peak_mib: int) -> None:
+        part, lines = running.part, running.log.read_text(errors="replace").splitlines()
+        outcome, detail = _judge(running, lines)
+        record = dataclasses.replace(
+            self._record(outcome, detail),
+            seconds=time.monotonic() - running.started,
+            cpu_seconds=cpu_seconds,
+            peak_mib=peak_mib,
+        )
+        self.finished[part.name] = record
+        self._records.put(part.name, record)
+        # A CI job keeps only what is printed.
+        if os.environ.get("CI") and lines:
+            print("\n".join(lines))
+        elif outcome == FAILED:
+            print("\n".join(lines[-FAILURE_LINES:]))
+        print(
+            f"== {part.name}: {outcome} after {record.seconds:.0f} s. {detail}".rstrip(), flush=True
+        )
+
+    def _record(self, outcome: str, detail: str = "") -> Record:
+        return Record(outcome, self._source, time.strftime("%FT%TZ", time.gmtime()), detail)
+
+
+def _judge(running: _Running, lines: list[str]) -> tuple[str, str]:
+    code, pattern = running.process.returncode, running.part.totals
+    if running.stopped_as:
+        return running.stopped_as, "It timed out." if running.stopped_as == FAILED else ""
+    if code == CANNOT_RUN:
+        return SKIPPED, lines[-1] if lines else ""
+    if code != 0:
+        return FAILED, f"Its exit code is {code}."
+    matches = [re.search(pattern, line) for line in lines] if pattern else []
+    totals = [match[match.lastindex or 0] for match in matches if match]
+    if pattern and not totals:
+        return FAILED, f"It may have checked nothing: no line of its output matches `{pattern}`."
+    return PASSED, "; ".join(totals)

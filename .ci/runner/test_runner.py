@@ -1,0 +1,182 @@
+"""Tests the runner on small tables in temporary repositories, and checks the real table."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+import results
+import table
+
+ROOT = Path(__file__).resolve().parents[2]
+PATIENCE_S = 60
+
+
+def part(name, run, tier="gate", **fields):
+    fields = {"tier": tier, "minutes": 1, "run": f"echo {name} >>target/ran; {run}", **fields}
+    return f"[parts.{name}]\n" + "".join(f"{k} = {json.dumps(v)}\n" for k, v in fields.items())
+
+
+class Runner(unittest.TestCase):
+    def repository(self, *parts):
+        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        shutil.copytree(ROOT / ".ci", self.root / ".ci")
+        (self.root / "tests").mkdir()
+        for name, text in {
+            ".ci/checks.toml": "[tools]\nno-such-tool = {}\n" + "".join(parts),
+            ".gitignore": "target\n__pycache__\n",
+            "Cargo.toml": 'version = "9.9.9"\n',
+            results.RESULTS: "{}\n",
+            results.PAGE: "<!-- results -->\n<!-- end of results -->\n",
+        }.items():
+            (self.root / name).write_text(text)
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(self.root)}
+        author = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
+        for words in (["init", "-q"], ["add", "."], [*author, "commit", "-qm", "test"]):
+            subprocess.run(["git", *words], cwd=self.root, env=self.env, check=True)
+
+    def start(self, line, **env):
+        process = subprocess.Popen(
+            ["bash", *f".ci/{line}".split()],
+            cwd=self.root,
+            env={**self.env, **env},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        self.addCleanup(process.wait)
+        self.addCleanup(process.terminate)
+        return process
+
+    def finish(self, process):
+        """Returns the exit code, the last line, and the parts that started."""
+        output, ran = process.communicate(timeout=PATIENCE_S)[0], self.root / "target/ran"
+        names = ran.read_text().split() if ran.exists() else []
+        ran.unlink(missing_ok=True)
+        return process.returncode, output.splitlines()[-1], names
+
+    def run_ci(self, line, **env):
+        return self.finish(self.start(line, **env))
+
+    def wait_for(self, name):
+        deadline = time.monotonic() + PATIENCE_S
+        while not (self.root / name).exists():
+            self.assertLess(time.monotonic(), deadline, f"{name} did not appear")
+            time.sleep(0.01)
+
+    def test_lists_and_selects_parts(self):
+        self.repository(part("a", ":"), part("b", ":"), part("c", ":", "long"))
+        listed = subprocess.check_output([self.root / ".ci/run", "--list"], env=self.env, text=True)
+        self.assertEqual(listed, "a\nb\n")
+        self.assertEqual(self.run_ci("run b"), (0, ".ci/run: 1 passed", ["b"]))
+        self.assertEqual(self.run_ci("run a c"), (2, "unknown part `c`: expected one of a, b", []))
+
+    def test_failure_is_named_and_repeated(self):
+        self.repository(part("a", "false | cat"), part("b", ":"))
+        self.assertEqual(self.run_ci("run"), (1, ".ci/run: 1 passed; failed: a", ["a", "b"]))
+        self.assertEqual(self.run_ci("run"), (1, ".ci/run: 1 passed; failed: a", ["a"]))
+
+    def test_skip_is_named_and_fails_only_the_gate(self):
+        for program, tier, code in (("run", "gate", 1), ("long", "long", 0)):
+            self.repository(
+                part("a", "exit 77", tier), part("b", ":", tier, tools=["no-such-tool"])
+            )
+            line = f".ci/{program}: 0 passed; skipped: a, b"
+            self.assertEqual(self.run_ci(program), (code, line, ["a"]))
+
+    def test_failed_build_skips_its_parts(self):
+        self.repository(part("build", "false", "setup"), part("a", ":", "long", after=["build"]))
+        line = ".ci/long: 0 passed; failed: build; skipped: a"
+        self.assertEqual(self.run_ci("long"), (1, line, ["build"]))
+
+    def test_part_without_its_totals_fails(self):
+        self.repository(part("a", "echo 0 tests", totals="^[1-9] tests"))
+        self.assertEqual(self.run_ci("run")[:2], (1, ".ci/run: 0 passed; failed: a"))
+
+    def test_pass_counts_only_for_the_same_source_and_settings(self):
+        self.repository(part("a", ":"))
+        self.assertEqual(self.run_ci("run")[2], ["a"])
+        self.assertEqual(self.run_ci("run"), (0, ".ci/run: 1 passed", []))
+        self.assertEqual(self.run_ci("run --fresh")[2], ["a"])
+        self.assertEqual(self.run_ci("run", CI="true")[2], ["a"])
+        for name, text in ((".gitignore", "target\n"), ("new", "1"), ("new", "2")):
+            (self.root / name).write_text(text)
+            self.assertEqual(self.run_ci("run")[2], ["a"], name)
+        self.assertEqual(self.run_ci("run", HOURS="1")[2], ["a"])
+
+    def test_interrupted_run_resumes(self):
+        # The part exits with 0 when it is stopped, which must not count as a pass.
+        waits = """[ ! -e "$STATE/half" ] || exit 0
+            trap 'touch target/cleaned; exit 0' TERM
+            sh -c 'touch "$STATE/half"; exec sleep 600' & wait"""
+        for program, tier in (("run", "gate"), ("long", "long")):
+            self.repository(part("a", ":", tier), part("b", waits, tier), part("c", ":", tier))
+            process = self.start(program)
+            self.wait_for("target/ci/state/b/half")
+            process.send_signal(signal.SIGINT)
+            line = f".ci/{program}: 1 passed; interrupted: b, c"
+            self.assertEqual(self.finish(process), (130, line, ["a", "b"]))
+            self.assertTrue((self.root / "target/cleaned").exists())
+            self.assertEqual(self.run_ci(program), (0, f".ci/{program}: 3 passed", ["b", "c"]))
+
+    def test_state_is_empty_unless_the_part_resumes(self):
+        self.repository(part("a", 'mkdir "$STATE/new"'))
+        self.assertEqual([self.run_ci("run --fresh")[0] for _ in range(2)], [0, 0])
+
+    def test_loads_decide_what_overlaps(self):
+        meets = "touch target/{}; timeout 30 sh -c 'until [ -e target/{} ]; do sleep 0.01; done'"
+        self.repository(
+            part("idle", meets.format("idle", "heavy"), load="idle"),
+            part("a", meets.format("a", "b") + "; sleep 0.3; touch target/a-done", load="light"),
+            part("b", meets.format("b", "a"), load="light"),
+            part("heavy", "test -e target/a-done; touch target/heavy"),
+        )
+        self.assertEqual(self.run_ci("run")[:2], (0, ".ci/run: 4 passed"))
+
+    def test_publishes_passes_of_committed_source_and_rotates(self):
+        fields = {"tier": "long", "publish": "Title", "totals": r"^total: (.*)"}
+        self.repository(*(part(name, "echo total: 7 jobs", **fields) for name in "ab"))
+        self.run_ci("long a")
+        self.assertEqual(self.run_ci("long --publish")[1], "published: a")
+        page = (self.root / results.PAGE).read_text()
+        self.assertRegex(page, r"\| `a` \| 9\.9\.9, \w{8,} \| 7 jobs \|\n.*`b` .* no recorded run")
+        # Publishing has changed the source.
+        self.assertEqual(self.run_ci("long")[2], ["b", "a"])
+        self.assertEqual(self.run_ci("long --publish")[1], "published: nothing new")
+
+
+class RealTable(unittest.TestCase):
+    def setUp(self):
+        self.table = table.load(ROOT / ".ci/checks.toml")
+
+    def test_page_shows_the_recorded_results(self):
+        page, parts = (ROOT / results.PAGE).read_text(), self.table.select("long")
+        recorded = results.read(ROOT)
+        self.assertEqual(page, results.render(page, parts, recorded), "run .ci/long --publish")
+        self.assertLessEqual(set(recorded), {it.name for it in parts if it.publish})
+
+    def test_no_gate_part_is_above_ten_minutes(self):
+        self.assertEqual([it.name for it in self.table.select("gate") if it.minutes > 10], [])
+
+    def test_every_check_script_is_in_the_table(self):
+        commands = "\n".join(it.run for it in self.table.parts.values())
+        listed = ["git", "ls-files", "scripts/check", "scripts/faults", "clients/*/run-tests"]
+        names = subprocess.check_output(listed, cwd=ROOT, text=True).split()
+        texts = {name: (ROOT / name).read_text(errors="replace") for name in names}
+        scripts = [name for name, text in texts.items() if re.match("#!|(?s:.*)__main__", text)]
+        self.assertGreater(len(scripts), 15)
+        callers = "\n".join(texts[name] for name in scripts if name in commands)
+        unused = [
+            it for it in scripts if it not in commands and f'"{Path(it).name}"' not in callers
+        ]
+        self.assertEqual(unused, [])
+
+
+if __name__ == "__main__":
+    unittest.main()
