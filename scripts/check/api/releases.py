@@ -1,0 +1,7 @@
+"""The releases that the API checks compare with, and the folder of each."""
+
+from pathlib import Path
+
+_RELEASED = Path(__file__).resolve().parents[3] / "tests/released"
+
+RELEASES = {"0.2.0": _RELEASED / "8e84b4f", "0.3.0": _RELEASED / "4c6ec0e"}
