@@ -3,7 +3,7 @@
 //! must succeed within 5 s afterwards.
 //!
 //! The short version in `cargo test` takes about 20 s. It tolerates elections, because its nodes
-//! are not optimised. `scripts/faults/overload.sh` builds optimised nodes and sets
+//! are not optimised. `.ci/long overload` builds optimised nodes and sets
 //! `RAFTQ_OVERLOAD_SECS`, which enables that check.
 
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ const TRIES_MAX: u32 = 4;
 /// The deadline for an ordinary submit after the overload.
 const RECOVERED: Duration = Duration::from_secs(5);
 
-/// Returns the duration of the overload, if `scripts/faults/overload.sh` has set it.
+/// Returns the duration of the overload, if `.ci/long overload` has set it.
 fn proof_secs() -> Option<u64> {
     std::env::var("RAFTQ_OVERLOAD_SECS").ok().and_then(|it| it.parse().ok())
 }
@@ -220,9 +220,7 @@ fn triple_load_is_rejected_without_a_crash() {
     let _machine = exclusive::machine();
     let machine = match proof_secs() {
         Some(_) => Machine::watched(),
-        None => {
-            Machine::too_slow("its nodes are not optimised; scripts/faults/overload.sh proves it")
-        }
+        None => Machine::too_slow("its nodes are not optimised; .ci/long overload proves it"),
     };
     let flags = ["--slots", "0", "--resident-max", "160MiB", "--finished-bytes", "64MiB"];
     let cluster = Cluster::start_exactly("overload", 3, &flags, false);

@@ -10,8 +10,8 @@ pub const STATE: &str = "NEMESIS_STATE";
 
 const HELP: &str = "\
 usage: scripts/faults/nemesis.sh [--minutes M] [--nodes N] [--seed S] [--out DIR] [--net netns|proxy|auto]
-       scripts/faults/kill9.sh CYCLES [--nodes N] [--seed S] [--out DIR]
-       scripts/faults/members.sh [--minutes M] [--nodes 3|5] [--seed S] [--out DIR]
+       scripts/faults/nemesis.sh --kill9 CYCLES [--nodes N] [--seed S] [--out DIR]
+       scripts/faults/nemesis.sh --members [--minutes M] [--nodes 3|5] [--seed S] [--out DIR]
 
 Runs a real cluster under faults while clients record what they were told, then checks it all and writes
 DIR/report.md, DIR/timeline.svg and DIR/history.jsonl. Exit code 1 if anything broke a promise.
@@ -150,12 +150,12 @@ impl Args {
         let line = match self.kill9 {
             Some(kills) => {
                 format!(
-                    "scripts/faults/kill9.sh {kills} --nodes {} --seed {}",
+                    "scripts/faults/nemesis.sh --kill9 {kills} --nodes {} --seed {}",
                     self.nodes, self.seed
                 )
             }
             None if self.members => format!(
-                "scripts/faults/members.sh --minutes {} --nodes {} --seed {}",
+                "scripts/faults/nemesis.sh --members --minutes {} --nodes {} --seed {}",
                 self.minutes, self.nodes, self.seed
             ),
             None => format!(

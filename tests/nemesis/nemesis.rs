@@ -1,5 +1,5 @@
 //! Runs a real cluster under scheduled faults, records the responses to clients, and checks that
-//! history. `nemesis.sh`, `members.sh` and `kill9.sh` in `scripts/faults` start this binary.
+//! history. `scripts/faults/nemesis.sh` starts this binary.
 
 #![expect(
     clippy::disallowed_methods,

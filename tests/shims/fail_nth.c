@@ -1,5 +1,5 @@
 /* A disk that says no: fails the n-th write or sync below a directory, for a program that is started with it
- * in LD_PRELOAD. See scripts/faults/sync_errors.sh.
+ * in LD_PRELOAD. See scripts/faults/sync_errors.py.
  *
  *   SHIM_DIR      calls on files below this directory count, others do not
  *   SHIM_CONTROL  a file; while it is missing nothing is counted. Its text: CALL HOW N, such as "sync eio 7"

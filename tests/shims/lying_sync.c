@@ -1,4 +1,4 @@
-/* A disk that lies: but for the first ones, syncs of the log's files say yes and do nothing. Preloaded to see that power_cuts.sh goes red. */
+/* A disk that lies: but for the first ones, syncs of the log's files say yes and do nothing. Preloaded to see that power_cuts.py goes red. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <stdatomic.h>

@@ -1,7 +1,7 @@
 //! Simulates a guard and its commands. The guard uses the real protocol and can freeze or die.
 //!
 //! The real guard's process handling is tested with real processes
-//! (`tests/system/job_workers/guard.rs`, `scripts/faults/commands.sh`).
+//! (`tests/system/job_workers/guard.rs`, `scripts/faults/commands.py`).
 
 use std::collections::{BTreeMap, VecDeque};
 

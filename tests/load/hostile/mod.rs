@@ -1,7 +1,7 @@
 //! Well-behaved clients must be unaffected while a real cluster faces every kind of abusive client.
 //!
 //! The short versions mostly wait for the nodes' timeouts, so they run together.
-//! `scripts/faults/hostile.sh` sets `RAFTQ_HOSTILE=full` for a million malformed frames and ten
+//! `.ci/long hostile` sets `RAFTQ_HOSTILE=full` for a million malformed frames and ten
 //! thousand idle connections (2,500 with TLS), one test at a time.
 
 mod attacks;
