@@ -22,6 +22,7 @@ mod certificates;
 mod cli;
 mod client;
 mod cluster;
+mod isolation;
 mod job_workers;
 mod limits;
 mod net;

@@ -554,7 +554,7 @@ fn nodes_are_those_given_then_those_started_here_then_the_default() {
     assert!(Target::find(None, None, &deep).unwrap_err().message.contains("is damaged"));
     std::fs::remove_dir_all(&root).unwrap();
 
-    let bare = Target::find(None, None, std::path::Path::new("relative/nowhere")).unwrap();
+    let bare = Target::find(None, None, std::path::Path::new("/no/such/directory")).unwrap();
     assert_eq!((bare.addrs, bare.origin), (vec!["127.0.0.1:7101".into()], Origin::Default));
 }
 
