@@ -54,7 +54,7 @@ put lib/systemd/system "$here"/*.service
 put etc/raftq "$here"/debian/*.toml
 put usr/share/raftq "$here"/monitoring/{alerts.yml,dashboard.json} "$repo/scripts/raftq.py"
 put usr/share/doc/raftq "$repo"/{README,wire-spec}.md
-put usr/share/doc/raftq/docs "$repo"/docs/*.{md,png}
+put usr/share/doc/raftq/docs "$repo"/docs/*.{md,png,svg}
 gzip -9n <"$repo/CHANGELOG.md" >usr/share/doc/raftq/changelog.gz
 printf 'Apache 2.0 (/usr/share/common-licenses/Apache-2.0) or, at your choice:\n\n' |
     cat - "$repo/LICENSE-MIT" >usr/share/doc/raftq/copyright
