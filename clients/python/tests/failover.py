@@ -23,9 +23,8 @@ FAN_IN_EVERY, FAN_IN_SIZE = 1000, 100
 
 
 def kill_leader(cluster: Cluster) -> None:
-    leader = cluster.query("cluster", "status")[0]["leader"]
-    cluster.nodes[leader].kill()
-    cluster.nodes[leader].wait()
+    leader = cluster.leader()
+    cluster.kill(leader)
     cluster.cli("--timeout", f"{DEADLINE_S}s", "queue", "list")  # waits for a new leader
     cluster.start_node(leader)
 
@@ -38,8 +37,7 @@ def run(cluster: Cluster, count: int) -> None:
 
     def deploy() -> None:
         cluster.start_worker("new", "sample_tasks:app", RAFTQ_TOKEN=token)
-        old.terminate()
-        if old.wait(DEADLINE_S) != 0:
+        if old.stop(DEADLINE_S) != 0:
             sys.exit(f"the old worker failed:\n{cluster.log('old')}")
 
     def submit(n: int) -> tuple[Any, object, int]:

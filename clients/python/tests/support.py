@@ -1,26 +1,24 @@
-"""Starts nodes and workers for the tests."""
+"""Starts nodes and workers for the tests. Importing it hides the developer's own cluster."""
 
 from __future__ import annotations
 
-import contextlib
 import importlib.util
-import json
 import os
-import socket
-import subprocess
 import sys
-import tempfile
-import time
 import unittest
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
+
+import cluster
+from cluster import free_ports as free_ports
 
 TESTS = Path(__file__).resolve().parent
 DEADLINE_S = 60
 
-# Otherwise urllib sends even loopback requests to the machine's HTTP proxy.
-os.environ["no_proxy"] = "*"
+cluster.isolate()
+_open_clusters: list[Cluster] = []
 
 
 def missing(tool: str) -> Exception:
@@ -37,81 +35,37 @@ def require(*modules: str) -> None:
 
 
 def until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + DEADLINE_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise AssertionError(f"timed out waiting for {what}")
-        time.sleep(0.02)
+    try:
+        cluster.until(what, condition, DEADLINE_S)
+    except cluster.Timeout as failure:
+        logs = "".join(each.log_tails() for each in _open_clusters)
+        raise cluster.Timeout(f"{failure}\n{logs}") from None
 
 
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        servers = [
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
-        ]
-        return [server.getsockname()[1] for server in servers]
-
-
-class Cluster(contextlib.ExitStack):
-    """Nodes in a temporary directory. Closing it kills every process that it started."""
+class Cluster(cluster.Cluster):
+    """A started cluster, whose workers import their applications from this directory."""
 
     def __init__(self, binary: str, nodes: int = 1) -> None:
-        super().__init__()
-        self.binary = binary
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="raftq-python-")))
-        self.addrs = [f"127.0.0.1:{port}" for port in free_ports(nodes)]
-        self.env = {name: v for name, v in os.environ.items() if not name.startswith("RAFTQ_")}
-        self.env.pop("CLUSTER_DIR", None)
-        self.env.update(RAFTQ_ADDRS=",".join(self.addrs), XDG_CONFIG_HOME=str(self.folder))
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        try:
-            for node in range(1, nodes + 1):
-                self.start_node(node)
-            if nodes:
-                self.cli("--timeout", f"{DEADLINE_S}s", "cluster", "ready", "--wait")
-        except BaseException:
-            self.close()
-            raise
-
-    def start(
-        self, name: str, *command: str, cwd: Path = TESTS, **env: str
-    ) -> subprocess.Popen[bytes]:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(command, cwd=cwd, env=self.env | env, stdout=log, stderr=log)
-        self.callback(process.wait)
-        self.callback(process.kill)
-        return process
-
-    def start_node(self, node: int) -> None:
-        peers = ",".join(f"{number}={addr}" for number, addr in enumerate(self.addrs, 1))
-        flags = ["--id", str(node), "--listen", self.addrs[node - 1], "--peers", peers]
-        flags += ["--data", str(self.folder / f"node-{node}")]
-        self.nodes[node] = self.start(f"node-{node}", self.binary, "node", *flags)
+        super().__init__(binary, nodes)
+        self.cwd = TESTS
+        _open_clusters.append(self)
+        self.callback(_open_clusters.remove, self)
+        if nodes:
+            self.start_nodes()
 
     def start_worker(
         self, name: str, target: str, *flags: str, cwd: Path = TESTS, **env: str
-    ) -> subprocess.Popen[bytes]:
+    ) -> cluster.Process:
         command = [sys.executable, "-m", "raftq", "worker", target, "--name", name, *flags]
         return self.start(name, *command, cwd=cwd, **env)
 
-    def log(self, name: str) -> str:
-        return (self.folder / f"{name}.log").read_text(errors="replace")
-
     def run(self, *command: str, cwd: Path = TESTS, code: int = 0, **env: str) -> str:
         """Returns the command's stdout, or its stderr if it is expected to fail."""
-        done = subprocess.run(
-            command, cwd=cwd, env=self.env | env, capture_output=True, text=True, timeout=DEADLINE_S
-        )
+        done = self.execute(command, env, cwd=cwd)
         if done.returncode != code:
             raise AssertionError(f"{command} exited with {done.returncode}: {done.stderr}")
         return done.stderr if code else done.stdout
 
-    def cli(self, *words: str) -> str:
-        return self.run(self.binary, *words)
-
-    def query(self, *words: str) -> list[Any]:
-        return [json.loads(line) for line in self.cli("--json", *words).splitlines()]
-
     def token(self, role: str, *queues: str) -> str:
         flags = [word for queue in queues for word in ("--queue", queue)]
-        return self.cli("token", "add", role, "--role", role, *flags).strip()
+        return self.cli("token", "add", role, "--role", role, *flags)

@@ -9,6 +9,7 @@ from datetime import datetime
 from unittest import mock
 
 import raftq
+import support  # noqa: F401 (hides the developer's cluster)
 
 
 class Case(unittest.TestCase):

@@ -7,6 +7,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import support  # noqa: F401 (hides the developer's cluster)
+
 PROBE = """
 import signal, subprocess, sys
 print(subprocess.call("exit 3", shell=True), signal.pthread_sigmask(signal.SIG_BLOCK, ()))

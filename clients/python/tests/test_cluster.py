@@ -45,7 +45,7 @@ class Submitting(unittest.TestCase):
     def test_an_empty_fan_in_from_python_or_node_js(self):
         self.assertEqual(result(tasks.negate.map([]).then(tasks.collect).submit()), [])
         flags = ["--queue=tasks", "--meta=task=collect", "--meta=task_input=results"]
-        job_id = cluster.cli("submit", *flags, "--payload=null").strip()
+        job_id = cluster.cli("submit", *flags, "--payload=null")
         self.assertEqual(result(tasks.collect.job(job_id)), [])
 
     def test_threads_coroutines_and_forked_children_get_their_own_results(self):
@@ -122,7 +122,7 @@ class Submitting(unittest.TestCase):
         key = "k" * 191
         job = tasks.square.options(delay="1h", unique=key).submit(1)
         words = ["submit", "--queue", "tasks", "--payload", "{}", "--unique", f"square:{key}"]
-        self.assertEqual(cluster.cli(*words).strip(), job.id)
+        self.assertEqual(cluster.cli(*words), job.id)
         self.assertRaisesRegex(ValueError, "191", tasks.square.options(unique=key + "k").submit, 1)
 
     def test_the_nodes_are_found_as_by_the_command_line(self):
@@ -131,7 +131,7 @@ class Submitting(unittest.TestCase):
         state.mkdir()
         (state / "addrs").write_text(cluster.addrs[0] + "\n")
         program = [sys.executable, "-c", "import raftq; print(*raftq.App().client.nodes)"]
-        for where in ({"cwd": source}, {"CLUSTER_DIR": str(state)}):
+        for where in ({"cwd": source, "CLUSTER_DIR": ""}, {"CLUSTER_DIR": str(state)}):
             self.assertEqual(cluster.run(*program, RAFTQ_ADDRS="", **where).split(), cluster.addrs)
         error = cluster.run(*program, code=1, RAFTQ_ADDRS="", CLUSTER_DIR=str(source))
         self.assertIn("no cluster was started there", error)
@@ -161,7 +161,7 @@ class Running(unittest.TestCase):
     def test_other_languages_submit_json_and_metadata(self):
         def submit(payload, *flags):
             words = ["submit", "--queue", "tasks", "--retries", "9", "--payload", payload, *flags]
-            return tasks.app.job(cluster.cli(*words).strip())
+            return tasks.app.job(cluster.cli(*words))
 
         self.assertEqual(result(submit('{"number": 4}', "--meta", "task=square")), 16)
         for job, message in [

@@ -204,8 +204,7 @@ class Versions(Case):
             self.assertNotRegex(job.result(DEADLINE_S), "cents|note")
         self.assertRegex(self.cluster.log("old"), "WARNING.*ignores a field.*has no field 'cents'")
         self.assertRegex(self.cluster.log("old"), "WARNING.*has no field 'cents': waiting")
-        old.terminate()
-        old.wait(DEADLINE_S)
+        old.stop(DEADLINE_S)
         self.start("new")
         self.assertEqual([self.result(job) for job in jobs], list(jobs.values()))
 
@@ -304,7 +303,7 @@ class Applications(Case):
 
     def test_a_worker_token_needs_a_second_token_to_see_other_applications(self):
         tokens = {
-            role: self.cluster.cli("token", "add", role, "--role", role).strip()
+            role: self.cluster.cli("token", "add", role, "--role", role)
             for role in ("worker", "reader")
         }
         billing, crm = self.shop("billing"), self.shop("crm")
@@ -370,5 +369,5 @@ class Applications(Case):
         )
         self.start("shop")
         for name in ("nightly", "hourly"):
-            job_id = self.cluster.cli("cron", "trigger", name).strip()
+            job_id = self.cluster.cli("cron", "trigger", name)
             self.assertEqual(task.job(job_id).result(DEADLINE_S), "shop")

@@ -67,8 +67,7 @@ class Case(unittest.TestCase):
         until(lambda: states() == [state], f"the worker to be {state}")
 
     def kill_node(self):
-        self.cluster.nodes[1].kill()
-        self.cluster.nodes[1].wait()
+        self.cluster.kill(1)
 
     def lose_contact(self, until_logged="no heartbeat response"):
         self.kill_node()
@@ -284,8 +283,7 @@ class Interruptions(Case):
     def test_tasks_clean_up_after_the_grace_period(self):
         worker = self.start_worker("--grace", "0")
         jobs = self.start(tasks.in_thread, tasks.in_loop)
-        worker.terminate()
-        self.assertEqual(worker.wait(DEADLINE_S), 0)
+        self.assertEqual(worker.stop(DEADLINE_S), 0)
         for job in jobs:
             self.assertEqual((self.events(job), job.status), (["started", "cleaned"], "pending"))
 
@@ -295,14 +293,12 @@ class Interruptions(Case):
         worker.terminate()
         until(lambda: polite.status == "pending", "the first requeue")
         self.assertEqual((worker.poll(), job.status), (None, "running"))
-        worker.terminate()
-        self.assertEqual((worker.wait(DEADLINE_S), job.status), (0, "pending"))
+        self.assertEqual((worker.stop(DEADLINE_S), job.status), (0, "pending"))
 
     def test_an_executor_does_not_keep_a_stopped_worker_alive(self):
         worker = self.start_worker("--grace", "0")
         (job,) = self.start(tasks.in_executor, kill_after=0)
-        worker.terminate()
-        self.assertEqual((worker.wait(DEADLINE_S), job.status), (0, "pending"))
+        self.assertEqual((worker.stop(DEADLINE_S), job.status), (0, "pending"))
 
     def test_a_stop_fails_an_at_most_once_job_and_keeps_its_log(self):
         worker = self.start_worker("--grace", "0")

@@ -1,6 +1,5 @@
 """The log of a running task."""
 
-import signal
 import unittest
 
 import step_tasks as tasks
@@ -51,9 +50,9 @@ class Live(ClusterCase):
         path = self.new_path()
         job = tasks.CHATTING[0].submit(path)
         self.logs(job, "one\n")
-        leader = self.cluster.nodes[self.cluster.query("cluster", "status")[0]["leader"]]
-        leader.send_signal(signal.SIGSTOP)
-        self.addCleanup(leader.send_signal, signal.SIGCONT)
+        leader = self.cluster.nodes[self.cluster.leader()]
+        leader.freeze()
+        self.addCleanup(leader.thaw)
         path.with_suffix(".one").touch()
         self.logs(job, "two\n")
         path.with_suffix(".two").touch()

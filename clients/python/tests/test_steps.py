@@ -187,8 +187,7 @@ class InCluster(Everywhere, ClusterCase):
 
     def test_a_save_waits_for_the_cluster(self):
         paused = [self.paused(task) for task in (*tasks.PAUSING, tasks.apause)]
-        self.cluster.nodes[1].kill()
-        self.cluster.nodes[1].wait()
+        self.cluster.kill(1)
         try:
             for path, _ in paused:
                 path.with_suffix(".go").touch()

@@ -50,8 +50,7 @@ class Case(unittest.TestCase):
         self.assertRaisesRegex(raftq.JobFailed, message, job.result, DEADLINE_S)
 
     def stop(self, worker):
-        worker.terminate()
-        self.assertEqual(worker.wait(DEADLINE_S), 0)
+        self.assertEqual(worker.stop(DEADLINE_S), 0)
 
 
 class Monitored(Case):
@@ -204,7 +203,7 @@ class Outages(Case):
         release = self.cluster.folder / "release"
         job = self.submit("wait_for", {"path": str(release)}, lease="10m")
         until(lambda: job.progress, "the task to start")
-        self.cluster.nodes[1].kill()
+        self.cluster.kill(1)
         release.touch()
         until(lambda: "no heartbeat response" in self.cluster.log("worker"), "the outage")
         self.stop(worker)
@@ -259,8 +258,7 @@ class Submitter(Case):
         self.assertEqual(self.cluster.run(sys.executable, "-c", LATE).split(), ["pending"] * 2)
 
     def test_errors_name_an_outage(self):
-        self.cluster.nodes[1].kill()
-        self.cluster.nodes[1].wait()
+        self.cluster.kill(1)
         job = self.app.job("0" * 32)
         self.assertRaisesRegex(raftq.ResultTimeout, "cluster did not respond", job.result, 0)
         job = raftq.App(self.cluster.addrs, timeout=0.2).job(job.id)
