@@ -6,9 +6,7 @@ Run it with a Python that has msgpack, after `cargo build --bins --example scena
 """
 
 import argparse
-import contextlib
 import sys
-import tempfile
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +17,6 @@ from world import Library, World
 
 HERE = Path(__file__).resolve().parent
 CLIENTS = HERE.parent.parent / "clients"
-LOG_LINES_MAX = 15
 
 
 def existing(path: Path) -> str:
@@ -42,15 +39,11 @@ def library(name: str, options: argparse.Namespace) -> Library:
 
 def run(binary: str, scenario: str, library: Library) -> bool:
     started, report = time.monotonic(), ""
-    with contextlib.ExitStack() as exits:
-        dir = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="raftq-scenario-")))
+    with World(binary, library) as world:
         try:
-            TABLE[scenario](World(binary, library, dir, exits))
+            TABLE[scenario](world)
         except Exception:
-            report = traceback.format_exc()
-            for log in sorted([*dir.glob("*.log"), *dir.glob("*.events")]):
-                lines = log.read_text(errors="replace").splitlines()[-LOG_LINES_MAX:]
-                report += "".join(f"  {log.name}: {line:.300}\n" for line in lines)
+            report = traceback.format_exc() + world.log_tails() + world.log_tails("*.events")
     verdict, seconds = "FAILED" if report else "ok", time.monotonic() - started
     sys.stdout.write(f"{verdict:6} {seconds:4.1f} s  {library.name}/{scenario}\n{report}")
     sys.stdout.flush()

@@ -17,11 +17,10 @@ Each library implements the same tasks, in `tasks.py`, `tasks.mjs` and `worker.r
     added {}             exists in the new version only, and returns "added"
 """
 
-import json
 import os
 from collections.abc import Callable
 from functools import partial
-from signal import SIGCONT, SIGINT, SIGSTOP, SIGTERM
+from signal import SIGINT, SIGTERM
 
 from world import Job, Proxy, World, expect, until
 
@@ -33,7 +32,7 @@ def stop_lets_a_job_finish(world: World, signals: list[int]) -> None:
     worker = world.worker()
     job = world.hold()
     for number in signals:
-        worker.signal(number)
+        worker.send_signal(number)
     later = world.submit("quotes", {"count": 1}, "--in", "1h")
     why = f"jobs/{later.id}/why"
     until("the leader learns of the stop", lambda: "workers_stopping" in str(world.get(why)))
@@ -49,8 +48,7 @@ def end_of_grace_allows_cleanup_and_costs_no_attempt(world: World) -> None:
     world.cluster()
     worker = world.worker(grace=1)
     job = world.hold()
-    worker.signal(SIGTERM)
-    expect(worker.exit_code(), 0)
+    expect(worker.stop(), 0)
     expect(job.events(), ["start", "notified", "end"])
     job.release()
     successor = world.worker()
@@ -83,14 +81,13 @@ def frozen_worker_cannot_overwrite_a_result(world: World) -> None:
     world.cluster()
     frozen = world.worker()
     job = world.hold(lease="3s", obeys=False)
-    frozen.signal(SIGSTOP)
+    frozen.freeze()
     successor = world.worker()
     job.wait_for_event("start", count=2)
     job.release()
     expect(job.result(attempt=None), successor.pid)
-    successor.signal(SIGTERM)
-    expect(successor.exit_code(), 0)
-    frozen.signal(SIGCONT)
+    expect(successor.stop(), 0)
+    frozen.thaw()
     job.wait_for_event("end", count=2)
     world.round_trip()
     expect(job.result(attempt=None), successor.pid)
@@ -149,8 +146,8 @@ def oversized_result_fails_its_job(world: World) -> None:
 def worker_without_a_cluster_warns_and_waits(world: World) -> None:
     world.reserve()
     worker = world.worker()
-    until("a warning", lambda: world.addresses[0] in worker.log() and "cannot" in worker.log())
-    world.node()
+    until("a warning", lambda: world.addr(1) in worker.log() and "cannot" in worker.log())
+    world.start_node(1)
     world.round_trip()
 
 
@@ -161,16 +158,16 @@ def result_outlasts_a_restart_of_the_cluster(world: World) -> None:
     node.kill()
     job.release()
     job.wait_for_event("end")
-    world.node()
+    world.start_node(1)
     expect(job.result(), worker.pid)
     expect(job.events(), RAN_ONCE)
 
 
 def job_outlasts_its_leader(world: World) -> None:
-    nodes = world.cluster(3)
+    world.cluster(3)
     worker = world.worker()
     job = world.hold()
-    nodes[json.loads(world.raftq("cluster", "status", "--json"))["leader"] - 1].kill()
+    world.kill(int(world.raftq("cluster", "leader")))
     world.round_trip()
     job.release()
     expect(job.result(), worker.pid)
@@ -182,9 +179,9 @@ def rerun_waits_for_the_abandoned_handler(world: World) -> None:
     world.worker()
     job = world.hold(lease="3s", obeys=False)
     fence = job.info()["fence"]
-    node.signal(SIGSTOP)
+    node.freeze()
     job.wait_for_event("notified")
-    node.signal(SIGCONT)
+    node.thaw()
     job.wait_for("a new assignment", lambda it: it["fence"] != fence and it["status"] == "running")
     # Jobs reach a worker in order, so the worker has now received the new assignment.
     world.round_trip()
@@ -220,8 +217,7 @@ def job_waits_for_a_new_worker(world: World, task: str, argument: object, result
     assert returned["status"] != "failed", returned["error"]
     expect(world.submit("ship", {"speed": "standard"}).result(), "standard")
     world.worker("new")
-    old.signal(SIGTERM)
-    expect(old.exit_code(), 0)
+    expect(old.stop(), 0)
     expect(job.result(attempt=None), result)
 
 

@@ -6,13 +6,10 @@ has saved. It needs what `run.py` needs.
 """
 
 import argparse
-import contextlib
 import json
 import os
 import random
-import signal
 import sys
-import tempfile
 import time
 from collections import Counter
 from pathlib import Path
@@ -45,7 +42,7 @@ def submit(world, name, binary):
     if name != "shell":
         argument = {"name": id, "count": STEPS, "pause_ms": PAUSE_MS}
         return world.submit("steps", argument, "--id", id, *flags, lease="3s")
-    command = ["sh", str(HERE / "steps.sh"), str(world.dir / id), str(STEPS), str(PAUSE_MS / 1000)]
+    command = ["sh", HERE / "steps.sh", world.folder / id, STEPS, PAUSE_MS / 1000]
     flags += ["--id", id, "--lease", "3s", "--env", f"RAFTQ={binary}"]
     return Job(world, world.raftq("submit", *flags, "--", *command))
 
@@ -55,7 +52,7 @@ def is_drained(world):
     return not any(queue["pending"] or queue["running"] for queue in queues)
 
 
-def inject_faults(world, nodes, rng):
+def inject_faults(world, rng):
     """Runs workers and injects faults until all jobs have finished. Returns the faults' counts."""
     workers, thaw_at, counts = [world.worker() for _ in range(WORKERS)], {}, Counter()
     deadline = time.monotonic() + TRIAL_SECONDS_MAX
@@ -63,7 +60,7 @@ def inject_faults(world, nodes, rng):
         assert time.monotonic() < deadline, "the jobs do not finish"
         time.sleep(FAULT_SECONDS)
         for worker in [each for each, at in thaw_at.items() if at <= time.monotonic()]:
-            worker.signal(signal.SIGCONT)
+            worker.thaw()
             del thaw_at[worker]
         victim = rng.choice([each for each in workers if each not in thaw_at])
         fault = ["worker kills", "freezes", "leader kills", "pauses"][counts.total() % 4]
@@ -72,12 +69,12 @@ def inject_faults(world, nodes, rng):
             victim.kill()
             workers[workers.index(victim)] = world.worker()
         elif fault == "freezes":
-            victim.signal(signal.SIGSTOP)
+            victim.freeze()
             thaw_at[victim] = time.monotonic() + FREEZE_SECONDS
         elif fault == "leader kills":
-            leader = until("a leader", lambda: (world.get("cluster") or {}).get("leader")) - 1
-            nodes[leader].kill()
-            nodes[leader] = world.node(leader)
+            leader = until("a leader", lambda: (world.get("cluster") or {}).get("leader"))
+            world.kill(leader)
+            world.start_node(leader)
     del counts["pauses"]
     return counts
 
@@ -99,12 +96,10 @@ def judge(world, job):
 
 def trial(name, options):
     binary, started = existing(options.raftq), time.monotonic()
-    with contextlib.ExitStack() as exits:
-        dir = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="raftq-steps-")))
-        world = World(binary, interface(name, options), dir, exits)
-        nodes = world.cluster(3)
+    with World(binary, interface(name, options)) as world:
+        world.cluster(3)
         jobs = [submit(world, name, binary) for _ in range(options.jobs)]
-        faults = inject_faults(world, nodes, random.Random(options.seed))
+        faults = inject_faults(world, random.Random(options.seed))
         resumed, repeated = map(sum, zip(*(judge(world, job) for job in jobs), strict=True))
     assert resumed > 0, "no fault hit a job between its steps: use more jobs"
     print(

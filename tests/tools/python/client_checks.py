@@ -9,22 +9,21 @@ import random
 import signal
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
 from unittest import mock
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "support"))
+
+import cluster
 import raftq
 
 ADDRS = os.environ["RAFTQ_ADDRS"]
 PATIENCE = 20
 FORK = multiprocessing.get_context("fork")
 
-
-def until(what, condition, pause=0.02):
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(pause)
+until = partial(cluster.until, seconds=PATIENCE)
 
 
 def socket_count():
