@@ -16,7 +16,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "faults"))
 
-from compare_clusters import CTL_S, MARK, SYSTEMS, Failed, Ports, end_marked, found, said
+from compare_clusters import CTL_S, MARK, SYSTEMS, Failed, end_marked, found, said
 from compare_paths import PATHS, Postgres, Setup, peer_version
 from compare_paths_report import paths_section
 from compare_report import Results, disturbed, failure, render
@@ -343,7 +343,6 @@ class Run:
 
     def __init__(self, args, programs, folder):
         self.args, self.programs, self.folder = args, programs, Path(folder)
-        self.ports = Ports()
         self.records = []
         self.clusters = 0
 
@@ -375,7 +374,7 @@ class Run:
         return self.folder / f"{name}-{self.clusters}"
 
     def start(self, name):
-        return SYSTEMS[name](self.new_folder(name), self.ports, self.programs_of(name))
+        return SYSTEMS[name](self.new_folder(name), self.programs_of(name))
 
     def measure(self, cluster, cell):
         verb, options = CELLS[cell]
@@ -397,7 +396,7 @@ class Run:
                     record = {"repeat": repeat, "system": name, "cell": cell}
                     try:
                         if cell in PATHS:
-                            setup = Setup(self.new_folder(name), self.ports, self.programs_of(name), self.args.secs)
+                            setup = Setup(self.new_folder(name), self.programs_of(name), self.args.secs)
                             record["result"] = PATHS[cell][name](setup)
                         else:
                             cluster = cluster or self.start(name)

@@ -10,15 +10,19 @@ import re
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
+import sys
 import time
 import urllib.error
 import urllib.request
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+import cluster as kit
+from cluster import free_ports as free_ports
 
 NODES = 3
 
@@ -32,18 +36,13 @@ GONE_S = 20
 ASK_S = 5
 CTL_S = 60
 
-# Ports below those that the system gives to outgoing connections, so that none of them takes one meanwhile.
-PORTS = range(21000, 32000)
-
 # The variable that every process started here has, and all it starts, so that each is found and ended by its pid.
 MARK = "RAFTQ_COMPARE"
 
 # A cluster purges its oldest finished jobs, but keeps well over this many.
 FINISHED_KEPT = 50_000
 
-
-class Failed(Exception):
-    """A cluster or a cell failed, in words."""
+Failed = kit.Failure
 
 
 def marked(mark):
@@ -91,29 +90,6 @@ def end_marked(mark):
         time.sleep(0.05)
 
 
-class Ports:
-    """Hands out free ports, none twice."""
-
-    def __init__(self):
-        first = secrets.randbelow(len(PORTS))
-        self.left = [*PORTS[first:], *PORTS[:first]]
-
-    def take(self, count: int) -> list[int]:
-        taken = []
-        while len(taken) < count:
-            if not self.left:
-                raise Failed(f"there is no free port from {PORTS.start} to {PORTS.stop}")
-            port = self.left.pop(0)
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind(("127.0.0.1", port))
-                except OSError:
-                    continue
-            taken.append(port)
-        return taken
-
-
 def ask(url, question=None):
     """Asks a node over HTTP for JSON; None while it does not answer."""
     try:
@@ -148,12 +124,12 @@ class Cluster:
     prepares = False        # a queue has to be made
     cells = ("submit", "batch", "cycle", "latency")
 
-    def __init__(self, folder: Path, ports: Ports, programs: dict[str, str]) -> None:
+    def __init__(self, folder: Path, programs: dict[str, str]) -> None:
         self.folder, self.programs = Path(folder), programs
         self.children: list[tuple[str, subprocess.Popen[bytes]]] = []
         self.folder.mkdir(parents=True)
         try:
-            self.make(ports)
+            self.make()
             self.start()
             self.until(self.is_ready, READY_S, "the cluster is not ready")
         except BaseException:
@@ -176,14 +152,18 @@ class Cluster:
         self.children.append((name, child))
 
     def until(self, holds: Callable[[], object], patience: float, what: str) -> None:
-        end = time.monotonic() + patience
-        while not holds():
+        def probe() -> bool:
+            if holds():
+                return True
             for name, child in self.children:
                 if child.poll() is not None:
                     raise Failed(f"{name} has ended with {child.returncode}: {self.last_words()}")
-            if time.monotonic() > end:
-                raise Failed(f"{what} within {patience} s: {self.last_words()}")
-            time.sleep(0.1)
+            return False
+
+        try:
+            kit.until(what, probe, patience, pause=0.1)
+        except kit.Timeout:
+            raise Failed(f"{what} within {patience} s: {self.last_words()}") from None
 
     def last_words(self) -> str:
         """Returns the end of each log."""
@@ -210,34 +190,22 @@ class Cluster:
 class Raftq(Cluster):
     name = "raftq"
 
-    def __init__(self, folder: Path, ports: Ports, programs: dict[str, str], slots: int | None = 0) -> None:
+    def __init__(self, folder: Path, programs: dict[str, str], slots: int | None = 0) -> None:
         """The driver brings its own workers, so nodes have no slots by default. `None` omits the flag."""
         self.flags = [] if slots is None else ["--slots", slots]
-        super().__init__(folder, ports, programs)
+        super().__init__(folder, programs)
 
-    def make(self, ports: Ports) -> None:
-        self.addrs = [f"127.0.0.1:{port}" for port in ports.take(NODES)]
+    def make(self) -> None:
+        self.nodes = kit.Cluster(self.programs["raftq"], NODES, self.folder, self.flags)
+        self.addrs, self.command, self.query = self.nodes.addrs, self.nodes.command, self.nodes.query
 
     def start(self):
-        peers = ",".join(f"{number}={addr}" for number, addr in enumerate(self.addrs, 1))
-        for number, addr in enumerate(self.addrs, 1):
-            words = ["node", "--id", number, "--listen", addr, "--peers", peers, *self.flags]
-            self.run(f"node{number}", [self.programs["raftq"], *words, "--data", self.node_folder(number) / "data"])
+        for number in self.nodes.ids:
+            self.run(f"node{number}", self.nodes.node_command(number))
 
     def is_ready(self):
-        ask = [self.programs["raftq"], "--addrs", ",".join(self.addrs), "--timeout", "2s", "cluster"]
-        words = (["ready"], ["status", "--alive", str(NODES)])
-        return all(subprocess.run([*ask, *some], capture_output=True, timeout=CTL_S).returncode == 0 for some in words)
-
-    def command(self, *words: str) -> list[str]:
-        return [self.programs["raftq"], "--addrs", ",".join(self.addrs), *words]
-
-    def query(self, *words: str) -> list[dict[str, Any]]:
-        """Runs a subcommand and returns the JSON objects that it prints."""
-        done = subprocess.run(self.command("--json", *words), capture_output=True, text=True, timeout=CTL_S)
-        if done.returncode != 0:
-            raise Failed(f"raftq {' '.join(words)} exited with {done.returncode}: {done.stderr[-300:]}")
-        return [json.loads(line) for line in done.stdout.splitlines()]
+        words = (["ready"], ["status", "--alive", NODES])
+        return all(self.nodes.call("--timeout", "2s", "cluster", *some).returncode == 0 for some in words)
 
     def job_counts(self) -> dict[str, int]:
         """Returns the number of jobs in each state that has any."""
@@ -264,9 +232,9 @@ class Etcd(Cluster):
     name, packages = "etcd", ["etcd-server"]
     servers = ["etcd"]
 
-    def make(self, ports):
-        self.clients = [f"http://127.0.0.1:{port}" for port in ports.take(NODES)]
-        self.peers = [f"http://127.0.0.1:{port}" for port in ports.take(NODES)]
+    def make(self):
+        self.clients = [f"http://127.0.0.1:{port}" for port in free_ports(NODES)]
+        self.peers = [f"http://127.0.0.1:{port}" for port in free_ports(NODES)]
 
     def start(self):
         members = ",".join(f"n{number}={peer}" for number, peer in enumerate(self.peers, 1))
@@ -304,8 +272,8 @@ class Nats(Cluster):
     servers = ["nats-server"]
     cells = ("submit", "cycle", "latency")
 
-    def make(self, ports):
-        clients, routes, self.monitors = (ports.take(NODES) for _ in range(3))
+    def make(self):
+        clients, routes, self.monitors = (free_ports(NODES) for _ in range(3))
         self.addrs = [f"nats://127.0.0.1:{port}" for port in clients]
         known = ", ".join(f"nats://127.0.0.1:{port}" for port in routes)
         for number in range(NODES):
@@ -351,8 +319,8 @@ class Rabbit(Cluster):
     servers = ["rabbitmq-server"]
     cells = ("submit", "cycle", "latency")
 
-    def make(self, ports):
-        clients, distribution, (self.epmd,) = ports.take(NODES), ports.take(NODES), ports.take(1)
+    def make(self):
+        clients, distribution, (self.epmd,) = free_ports(NODES), free_ports(NODES), free_ports(1)
         self.addrs = [f"amqp://guest:guest@127.0.0.1:{port}/%2f" for port in clients]
         tag = secrets.token_hex(4)
         self.names = [f"r{number}x{tag}@localhost" for number in range(NODES)]
@@ -422,7 +390,7 @@ class Rabbit(Cluster):
         script = 'io:put_chars(erlang:system_info(otp_release)), halt().'
         # rabbitmqctl starts epmd as a daemon, which would outlive the comparison.
         mark = f"version-{secrets.token_hex(8)}"
-        env = {**os.environ, "ERL_EPMD_ADDRESS": "127.0.0.1", "ERL_EPMD_PORT": str(Ports().take(1)[0]), MARK: mark}
+        env = {**os.environ, "ERL_EPMD_ADDRESS": "127.0.0.1", "ERL_EPMD_PORT": str(free_ports(1)[0]), MARK: mark}
         try:
             rabbit = said(Rabbit.program("rabbitmqctl"), "version", env=env).strip()
         finally:
@@ -436,7 +404,7 @@ class Floor(Cluster):
     name = "floor"
     cells = ("submit", "batch")
 
-    def make(self, _ports):
+    def make(self):
         """Its nodes choose their ports themselves."""
 
     def start(self):

@@ -22,7 +22,18 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import compare_steps
-from compare_clusters import ASK_S, MARK, NODES, READY_S, Cluster, Failed, Ports, Raftq, found, said
+from compare_clusters import (
+    ASK_S,
+    MARK,
+    NODES,
+    READY_S,
+    Cluster,
+    Failed,
+    Raftq,
+    found,
+    free_ports,
+    said,
+)
 from compare_cpu import Meter, process_tree, thread_times_ns
 
 Figures = dict[str, float]
@@ -53,7 +64,6 @@ class Setup:
 
     # A directory that does not exist yet.
     folder: Path
-    ports: Ports
     # The paths of "raftq", "raftq.py", "python" and the Python "package", and of the Node.js
     # packages "node-raftq" and "node-bullmq".
     programs: dict[str, str]
@@ -67,8 +77,8 @@ class Valkey(Cluster):
     def program() -> str:
         return shutil.which("valkey-server") or found("redis-server")
 
-    def make(self, ports: Ports) -> None:
-        (self.port,) = ports.take(1)
+    def make(self) -> None:
+        (self.port,) = free_ports(1)
 
     def start(self) -> None:
         address = ["--bind", "127.0.0.1", "--port", str(self.port)]
@@ -95,8 +105,8 @@ class Postgres(Cluster):
         initdb = shutil.which("initdb") or debian or found("initdb")
         return str(Path(initdb).resolve().with_name(name))
 
-    def make(self, ports: Ports) -> None:
-        (self.port,) = ports.take(1)
+    def make(self) -> None:
+        (self.port,) = free_ports(1)
         self.user = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root.
         if self.user:
             self.folder.parent.chmod(0o711)
@@ -152,7 +162,7 @@ def timed(folder: Path, command: Sequence[str]) -> tuple[float, str]:
 @contextmanager
 def raftq_cluster(setup: Setup, slots: int | None = SLOTS) -> Iterator[Raftq]:
     """Starts three nodes and waits for their workers. With `slots=None`, all flags are default."""
-    cluster = Raftq(setup.folder, setup.ports, setup.programs, slots)
+    cluster = Raftq(setup.folder, setup.programs, slots)
     try:
         cluster.until(lambda: len(cluster.query("workers")) == NODES, READY_S, "no workers")
         # Otherwise the election would decide whether every client pays for a redirect.
@@ -289,7 +299,7 @@ def raftq_app_rates(setup: Setup) -> Figures:
 
 
 def dramatiq_rates(setup: Setup) -> Figures:
-    server = Valkey(setup.folder, setup.ports, setup.programs)
+    server = Valkey(setup.folder, setup.programs)
     try:
         return python_rates(setup, "dramatiq", f"127.0.0.1:{server.port}")
     finally:
@@ -316,7 +326,7 @@ def raftq_node_rates(setup: Setup) -> Figures:
 
 
 def bullmq_rates(setup: Setup) -> Figures:
-    server = Valkey(setup.folder, setup.ports, setup.programs)
+    server = Valkey(setup.folder, setup.programs)
     try:
         return node_rates(setup, "bullmq", f"127.0.0.1:{server.port}")
     finally:
@@ -339,7 +349,7 @@ def raftq_step_rates(setup: Setup) -> Figures:
 
 
 def dbos_rates(setup: Setup) -> Figures:
-    server = Postgres(setup.folder, setup.ports, setup.programs)
+    server = Postgres(setup.folder, setup.programs)
     try:
         return step_rates(setup, "dbos", f"127.0.0.1:{server.port}")
     finally:

@@ -17,7 +17,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from compare_clusters import Ports, Raftq
+from compare_clusters import Raftq
 from compare_cpu import thread_times_ns
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
@@ -66,7 +66,7 @@ def complete(client: Any, jobs: int) -> None:
 def measure(binary: Path, jobs: int, groups: int) -> tuple[float, float, float]:
     """Returns the seconds to submit the jobs and to complete them, and the nodes' CPU seconds."""
     with tempfile.TemporaryDirectory(prefix="raftq-groups-") as folder:
-        cluster = Raftq(Path(folder) / "cluster", Ports(), {"raftq": str(binary.resolve())})  # type: ignore[no-untyped-call]
+        cluster = Raftq(Path(folder) / "cluster", {"raftq": str(binary.resolve())})
         try:
             client = raftq.Client(cluster.addrs, timeout=STALL_S)
             started = time.monotonic()

@@ -72,7 +72,7 @@ def parse():
 def memory(cluster):
     """Resident bytes of each node."""
     sizes = {}
-    for node, child in cluster.running.items():
+    for node, child in cluster.nodes.items():
         for line in Path(f"/proc/{child.pid}/status").read_text().splitlines():
             if line.startswith("VmRSS:"):
                 sizes[node] = int(line.split()[1]) * 1024
@@ -82,7 +82,7 @@ def memory(cluster):
 def bench(cluster, secs):
     """Runs `bench submit`, three rounds of so long; returns what it says."""
     words = ["bench", "submit", "--secs", str(secs), "--repeats", "3", "--no-floor", "--json"]
-    answer = cluster.cli(*words, timeout=secs * 30 + 120)
+    answer = cluster.call(*words, timeout=secs * 30 + 120)
     if answer.returncode != 0:
         die(1, f"growth.py: bench failed: {answer.stderr}")
     return json.loads(answer.stdout.splitlines()[-1])
@@ -95,7 +95,7 @@ def fill(cluster, count, payload):
     left = count
     while left > 0:
         now = min(left, CHUNK)
-        answer = cluster.cli("submit", "--batch", "-", given="\n".join([line] * now), timeout=600)
+        answer = cluster.call("submit", "--batch", "-", input="\n".join([line] * now), timeout=600)
         if answer.returncode != 0:
             die(1, f"growth.py: a batch was refused: {answer.stderr[-500:]}")
         left -= now
@@ -104,23 +104,23 @@ def fill(cluster, count, payload):
 
 def start_new(cluster):
     """Starts all nodes without any data: a new cluster, whose terms begin anew."""
-    cluster.kill_all()
+    cluster.kill()
     cluster.leaders.clear()
-    for node in cluster.ids():
+    for node in cluster.ids:
         shutil.rmtree(cluster.data(node), ignore_errors=True)
-        cluster.start(node)
+        cluster.start_node(node)
     cluster.wait_leader()
 
 
 def restart(cluster):
     """Kills all nodes and starts them; returns the seconds until the last one is ready, and until one leads."""
-    cluster.kill_all()
+    cluster.kill()
     began = time.monotonic()
-    for node in cluster.ids():
-        cluster.start(node)
-    until("a leader", lambda: any(cluster.values(n).get("ready") == "true" for n in cluster.ids()), READY_S)
+    for node in cluster.ids:
+        cluster.start_node(node)
+    until("a leader", lambda: any(cluster.values(n).get("ready") == "true" for n in cluster.ids), READY_S)
     led = time.monotonic() - began
-    until("all nodes ready", lambda: all(cluster.values(n).get("ready") == "true" for n in cluster.ids()), READY_S)
+    until("all nodes ready", lambda: all(cluster.values(n).get("ready") == "true" for n in cluster.ids), READY_S)
     return led, time.monotonic() - began
 
 
@@ -128,7 +128,7 @@ class Watch:
     """Notes when which snapshots are under way, by the files that they are written into."""
 
     def __init__(self, cluster):
-        self.folders = [cluster.data(node) for node in cluster.ids()]
+        self.folders = [cluster.data(node) for node in cluster.ids]
         self.spans = {WRITTEN: [], STREAMED: []}
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self._look, daemon=True)
@@ -160,7 +160,7 @@ class Watch:
 
 
 def metric(cluster, node, name):
-    with urllib.request.urlopen(f"http://{cluster.addrs[node]}/metrics", timeout=15) as answer:
+    with urllib.request.urlopen(f"http://{cluster.addr(node)}/metrics", timeout=15) as answer:
         page = answer.read().decode()
     found = re.search(rf"^raftq_{name} (\d+)", page, re.M)
     if not found:
@@ -172,8 +172,7 @@ def window(cluster, watch, at=None):
     """Measures a window under load; returns its p99 and which kinds of snapshots were under way. `at` is called when
     the load begins, with the time at which the window does."""
     words = ["bench", "submit", "--secs", str(WINDOW_S), "--repeats", "1", "--no-floor", "--json"]
-    child = subprocess.Popen([cluster.raftq, "--addrs", ",".join(cluster.addrs.values()), *words],
-                             stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    child = subprocess.Popen(cluster.command(*words), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     stuck = threading.Timer(BENCH_S, child.kill)
     stuck.start()
     try:
@@ -205,7 +204,7 @@ def away_and_back(cluster, watch, lead_s):
     started so that the transfer begins in the window, if it begins `lead_s` after the start. Returns the windows, and
     how long it took to begin."""
     leader = cluster.wait_leader()
-    follower = next(node for node in cluster.ids() if node != leader)
+    follower = next(node for node in cluster.ids if node != leader)
     last = raft(cluster, follower, "last_index")
     cluster.kill(follower)
     end = time.monotonic() + WINDOWS_S
@@ -218,7 +217,7 @@ def away_and_back(cluster, watch, lead_s):
     def start(begin):
         time.sleep(max(begin - time.monotonic() - lead_s, 0))
         started.append(time.monotonic())
-        cluster.start(follower)
+        cluster.start_node(follower)
 
     windows = [window(cluster, watch, start)]
     end = time.monotonic() + READY_S
@@ -232,7 +231,7 @@ def away_and_back(cluster, watch, lead_s):
 
 def under_snapshots(cluster, options):
     """Measures submits while snapshots are written and streamed, and while none is."""
-    cluster.flags = [*FLAGS, *OFTEN]
+    flags, cluster.flags = cluster.flags, [*cluster.flags, *OFTEN]
     restart(cluster)
     watch = Watch(cluster)
     try:
@@ -256,7 +255,7 @@ def under_snapshots(cluster, options):
             lead_s = took or 0
     finally:
         watch.stop()
-        cluster.flags = FLAGS
+        cluster.flags = flags
     row = {"windows": len(quiet), "p99_ms": statistics.median(quiet) if quiet else None}
     for name, p99s, count in (("written", written, snapshots), ("streamed", streamed, sent)):
         p99 = statistics.median(p99s) if p99s else None
@@ -299,11 +298,11 @@ def main():
     options = parse()
     end_on_signals()
     folder = Path(tempfile.mkdtemp(prefix="raftq-growth-", dir=options.dir))
-    cluster = Cluster(program("dist"), NODES, folder, lambda node: folder / f"data{node}", FLAGS)
+    cluster = Cluster(program("dist"), NODES, folder, FLAGS)
     try:
         measure(cluster, options)
     finally:
-        cluster.kill_all()
+        cluster.kill()
         shutil.rmtree(folder, ignore_errors=True)
 
 

@@ -10,23 +10,24 @@ double the p99 of submits. Needs only the standard library.
 from __future__ import annotations
 
 import argparse
-import http.client
 import json
 import os
 import shutil
 import sqlite3
 import statistics
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+import cluster as kit
 
 PATIENCE_S = 120
 P99_RATIO_MAX = 2.0
@@ -58,49 +59,23 @@ def repeating(step: Callable[[], None]) -> Iterator[None]:
             running.result()
 
 
-class Cluster:
-    """Nodes on loopback: node N listens on `port + N`."""
+class Cluster(kit.Cluster):
+    """Four nodes, of which `found` starts some as a cluster."""
 
-    def __init__(self, program: str, root: Path, port: int) -> None:
-        self.program, self.root, self.port = program, root, port
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        self.env = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
-        self.env["XDG_CONFIG_HOME"] = str(root)
+    timeout_s, ready_s = 2 * PATIENCE_S, PATIENCE_S
 
-    def addr(self, node: int) -> str:
-        return f"127.0.0.1:{self.port + node}"
+    def found(self, *ids: int) -> None:
+        self.peers = {node: self.addr(node) for node in ids}
+        self.start_nodes(*ids)
 
-    def start(self, *ids: int) -> None:
-        peers = ",".join(f"{node}={self.addr(node)}" for node in ids)
-        self.env["RAFTQ_ADDRS"] = ",".join(map(self.addr, ids))
-        for node in ids:
-            words = f"node --id {node} --listen {self.addr(node)} --peers {peers} --data node{node}"
-            with open(self.root / f"node{node}.log", "ab") as log:
-                self.nodes[node] = subprocess.Popen([self.program, *words.split()],
-                                                    cwd=self.root, env=self.env, stderr=log)
-        self.run(f"cluster ready --wait --timeout {PATIENCE_S}s")
-
-    def kill(self) -> None:
-        for process in self.nodes.values():
-            process.kill()
-        while self.nodes:
-            self.nodes.popitem()[1].wait()
+    def seeds(self) -> list[str]:
+        return list(self.peers.values())
 
     def run(self, words: str, stdin: str = "") -> list[Any]:
-        done = subprocess.run([self.program, "--json", *words.split()], input=stdin, capture_output=True, text=True,
-                              cwd=self.root, env=self.env, timeout=2 * PATIENCE_S, check=False)
-        require(done.returncode == 0, f"raftq {words}: {done.stderr}")
-        return [json.loads(line) for line in done.stdout.splitlines()]
+        return self.query(*words.split(), input=stdin)
 
     def ask(self, method: str, path: str, body: object = None) -> Any:
-        """The answer of the HTTP API; None if it is a refusal, or there is none."""
-        try:
-            with closing(http.client.HTTPConnection(self.env["RAFTQ_ADDRS"].split(",")[0], timeout=10)) as connection:
-                connection.request(method, f"/api/v1/{path}", None if body is None else json.dumps(body))
-                answer = connection.getresponse()
-                return json.load(answer) if answer.status < 300 else None
-        except (OSError, http.client.HTTPException):
-            return None
+        return kit.request(self.seeds()[0], method, path, body)
 
 
 class Trial:
@@ -174,7 +149,7 @@ class Trial:
         began = time.monotonic()
         made = self.cluster.run(words)[0]
         took = time.monotonic() - began
-        self.cluster.start(node)
+        self.cluster.found(node)
         print(f"{title}: {made['jobs']} jobs in {took:.1f} s, serving after {time.monotonic() - began:.1f} s")
         require(self.cluster.run(f"list --queue stock --limit {len(self.stock) + 1}") == self.stock, "the stock differs")
         for job_id, sent in self.acknowledged[:count]:
@@ -187,7 +162,7 @@ class Trial:
 
     def run(self, jobs: int, rounds: int) -> None:
         cluster = self.cluster
-        cluster.start(1, 2, 3)
+        cluster.found(1, 2, 3)
         self.fill(jobs)
         with repeating(self.steady):
             ratio, saved = self.measure(rounds)
@@ -199,26 +174,22 @@ class Trial:
         # A follower may lack what the other two acknowledged in their last moment. The leader has it all.
         survivor = status["leader"]
         for lost in {1, 2, 3} - {survivor}:
-            shutil.rmtree(cluster.root / f"node{lost}")
+            shutil.rmtree(cluster.data(lost))
         self.revive("recovered from the leader's disk, the other two deleted",
-                    f"recover node{survivor} --confirm {status['cluster_id']}", survivor, len(self.acknowledged))
-        self.revive("restored elsewhere", f"backup restore backup --data node4 --id 4 --advertise {cluster.addr(4)}", 4, saved)
+                    f"recover {cluster.data(survivor).name} --confirm {status['cluster_id']}", survivor, len(self.acknowledged))
+        self.revive("restored elsewhere", f"backup restore backup --data {cluster.data(4).name} --id 4 --advertise {cluster.addr(4)}", 4, saved)
         require(ratio <= P99_RATIO_MAX, f"backups raise the p99 {ratio:.2f} times")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", type=Path)
-    parser.add_argument("--port", type=int, default=22100, help="the four ports after this one are used")
     parser.add_argument("--jobs", type=int, default=50_000, help="jobs that wait from the start")
     parser.add_argument("--rounds", type=int, default=3, help="measurements without and with backups")
     args = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="raftq-backup-trial-") as root:
-        cluster = Cluster(str(args.program.resolve()), Path(root), args.port)
-        try:
-            Trial(cluster).run(args.jobs, args.rounds)
-        finally:
-            cluster.kill()
+    kit.end_on_signals()
+    with Cluster(str(args.program.resolve()), 4) as cluster:
+        Trial(cluster).run(args.jobs, args.rounds)
     print("ok")
 
 

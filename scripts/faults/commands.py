@@ -4,7 +4,6 @@
 import argparse
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -21,7 +20,7 @@ from commands_judge import EXCUSES, judge
 from commands_record import Record
 from commands_run import run
 from commands_selftest import cases, mistakes
-from commands_world import Stuck
+from commands_world import Stuck, end_on_signals
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 FAULTS = OF_HOSTS + STOPS
@@ -99,8 +98,7 @@ def main() -> int:
     if options.judge:
         return 0 if report(Record.load(options.judge / "record.json")) else 1
     program = options.bin or build()
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
+    end_on_signals()
     folder = Path(tempfile.mkdtemp(prefix="raftq-commands-")).resolve()
     try:
         record = run(program, options.nodes, options.minutes * 60, options.seed, options.faults, folder, options.lease, options.at_most_once)

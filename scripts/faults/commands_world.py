@@ -3,16 +3,20 @@
 import ctypes
 import json
 import os
-import random
 import signal
-import socket
 import subprocess
+import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+import cluster
+from cluster import end_on_signals as end_on_signals
 
 # How long anything may take that has to happen, and how often it is looked for.
 PATIENCE_S = 90
@@ -26,14 +30,11 @@ EXEC_QUEUE = "payloads"
 GRACE = "5s"
 LEFT_ALONE_S = 2
 
-# Below the ports of outgoing connections, one of which could take the port of a node that is down.
-PORTS = range(10_000, 20_000)
-
 PR_SET_CHILD_SUBREAPER = 36
 
 
-class Stuck(Exception):
-    """The cluster did not do what the run needs to go on."""
+# The cluster did not do what the run needs to go on.
+Stuck = cluster.Failure
 
 
 @dataclass(frozen=True)
@@ -68,14 +69,13 @@ class Process:
 class Host:
     """A node or a `raftq worker --exec`, through all of its starts."""
 
-    def __init__(self, name: str, argv: list[str], folder: Path) -> None:
-        self.name, self.argv, self.log = name, argv, folder / f"{name}.log"
+    def __init__(self, name: str, argv: Sequence[object], world: "World") -> None:
+        self.name, self.argv, self.world = name, argv, world
         self.start()
 
     def start(self) -> None:
         self.started_at = time.time()
-        with self.log.open("ab") as log:
-            self.child = subprocess.Popen(self.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.child = self.world.cluster.start(self.name, *self.argv)
 
     def has_ended(self) -> bool:
         return self.child.poll() is not None
@@ -98,27 +98,23 @@ class World:
         # Orphans stay descendants of this process, so that it finds whatever is left running.
         if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
             raise Stuck("this process cannot adopt orphans")
-        addrs = {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(count), 1)}
-        self.raftq = [program, "--addrs", ",".join(addrs.values())]
         both = ["--slots", str(SLOTS), "--grace", GRACE]
-        node = [program, "node", *both, "--peers", ",".join(f"{number}={addr}" for number, addr in addrs.items())]
-        self.nodes = [
-            Host(f"node-{number}", [*node, "--id", str(number), "--listen", addr, "--data", f"{folder}/data{number}"], folder)
-            for number, addr in addrs.items()
-        ]
+        self.cluster = cluster.Cluster(program, count, folder, both)
+        self.raftq = self.cluster.command()
+        self.nodes = [Host(f"node-{number}", self.cluster.node_command(number), self) for number in self.cluster.ids]
         worker = [*self.raftq, "worker", *both, "--queue", EXEC_QUEUE]
         names = [f"exec-{number + 1}" for number in range(EXEC_WORKERS)]
         # The workers of the first release have no directory.
         has_data = b"--data" in subprocess.run([program, "worker", "--help"], capture_output=True).stdout
         data = {name: ["--data", f"{folder}/data-{name}"] if has_data else [] for name in names}
-        self.workers = [Host(name, [*worker, "--name", name, *data[name], "--exec", *command], folder) for name in names]
+        self.workers = [Host(name, [*worker, "--name", name, *data[name], "--exec", *command], self) for name in names]
         self.hosts = self.nodes + self.workers
         # Once this is set, no thread insists on an answer any more.
         self.is_given_up = False
 
     def ask(self, *args: str, given: str = "") -> list[dict[str, Any]] | None:
         """Returns the objects that a verb prints; None if it failed."""
-        done = subprocess.run([*self.raftq, "--json", *args], input=given, capture_output=True, text=True, timeout=PATIENCE_S)
+        done = self.cluster.call("--json", *args, input=given, timeout=PATIENCE_S)
         return [json.loads(line) for line in done.stdout.splitlines()] if done.returncode == 0 else None
 
     def insist(self, *args: str, given: str = "") -> list[dict[str, Any]]:
@@ -147,28 +143,16 @@ class World:
         return registered
 
 
+def until(what: str, holds: Callable[[], object], patience: float = PATIENCE_S) -> None:
+    cluster.until(what, holds, patience, POLL_S)
+
+
 def comes_true(holds: Callable[[], object], patience: float = PATIENCE_S) -> bool:
-    end = time.monotonic() + patience
-    while not holds():
-        if time.monotonic() > end:
-            return False
-        time.sleep(POLL_S)
+    try:
+        until("", holds, patience)
+    except cluster.Timeout:
+        return False
     return True
-
-
-def until(what: str, holds: Callable[[], object]) -> None:
-    if not comes_true(holds):
-        raise Stuck(f"{what}: not within {PATIENCE_S} s")
-
-
-def free_ports(count: int) -> list[int]:
-    ports: list[int] = []
-    for port in random.sample(PORTS, len(PORTS)):
-        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            ports.append(port)
-        if len(ports) == count:
-            return ports
-    raise Stuck("there are no free ports")
 
 
 def processes() -> list[Process]:

@@ -60,7 +60,7 @@ def read_attempts(events: Path) -> list[Attempt]:
 
 
 def submit(cluster: Cluster, sizes: list[int], rng: random.Random) -> list[str]:
-    command = cluster.root / "command"
+    command = cluster.folder / "command"
     command.write_text(COMMAND)
     command.chmod(0o755)
     lines = [
@@ -71,18 +71,18 @@ def submit(cluster: Cluster, sizes: list[int], rng: random.Random) -> list[str]:
         }
         for number, size in enumerate(sizes)
     ]
-    return cluster.ok("submit", "--batch", "-", stdin="\n".join(map(json.dumps, lines))).split()
+    return cluster.cli("submit", "--batch", "-", input="\n".join(map(json.dumps, lines))).split()
 
 
 def listed(cluster: Cluster, status: str) -> list[str]:
-    lines = cluster.ok("--json", "--timeout", "60s", "list", "--status", status, "--limit", 20)
+    lines = cluster.cli("--json", "--timeout", "60s", "list", "--status", status, "--limit", 20)
     return [json.loads(line)["id"] for line in lines.splitlines()]
 
 
 def kill_leader(cluster: Cluster, _rng: random.Random) -> None:
     leader = cluster.leader()
     cluster.kill(leader)
-    cluster.start(leader)
+    cluster.start_nodes(leader)
 
 
 def partition(cluster: Cluster, rng: random.Random) -> None:
@@ -102,7 +102,7 @@ def disturb(cluster: Cluster, rng: random.Random, seconds: float) -> set[str]:
             raise Violation(f"expected that all jobs finish within {seconds:.0f} s")
         if running := listed(cluster, "running"):
             cancelled.add(victim := rng.choice(running))
-            cluster.run("cancel", victim)
+            cluster.call("cancel", victim)
         if time.monotonic() - last_fault > FAULT_INTERVAL_S:
             last_fault, fault = time.monotonic(), next(faults)
             print(f"  {last_fault - began:.0f} s: {fault.__name__}", flush=True)
@@ -121,10 +121,10 @@ def trial(binary: str, count: int, rng: random.Random) -> None:
     sizes = rng.choices([0, 1, 2, DEVICES], weights=[10, 70, 15, 5], k=count)
     with Cluster(binary) as cluster:
         cluster.slots, cluster.flags = 6, ["--resource", "gpu=0,1,2,3"]
-        cluster.start()
+        cluster.start_nodes()
         ids = submit(cluster, sizes, rng)
         cancelled = disturb(cluster, rng, seconds=count)
-        attempts, shared = read_attempts(cluster.root / "events"), cluster.root / "shared"
+        attempts, shared = read_attempts(cluster.folder / "events"), cluster.folder / "shared"
         print(shared.read_text() if shared.exists() else "", end="")
         require(not shared.exists(), f"none of {len(attempts)} attempts has shared a device")
         require(all(it.devices == sizes[it.number] for it in attempts), "each had its devices")

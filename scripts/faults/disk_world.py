@@ -2,19 +2,18 @@
 
 import json
 import os
-import random
 import re
 import shutil
-import signal
 import socket
 import subprocess
 import sys
 import threading
-import time
-from contextlib import suppress
 from pathlib import Path
 
-PATIENCE_S = 40
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+import cluster as kit
+from cluster import end_on_signals, until
 
 # The exit code of a script that cannot run here, as automake has it for a test that was skipped.
 CANNOT_RUN = 77
@@ -23,12 +22,8 @@ HERE = Path(__file__).resolve().parent.parent.parent
 # Bytes of a large payload.
 LARGE = 5_000
 
-# Below the ephemeral range, in which another process could be given the port of a node that is down.
-PORTS = range(20_000, 21_900)
-
-
-class Lost(Exception):
-    """A promise was broken: what was acknowledged is gone, nodes differ, or two led in one term."""
+# A promise was broken: what was acknowledged is gone, nodes differ, or two led in one term.
+Lost = kit.Failure
 
 
 class CannotLook(Exception):
@@ -61,90 +56,28 @@ def compile_shim(name, folder):
     return shim
 
 
-def until(what, done, patience=PATIENCE_S):
-    """Polls until `done` gives something true and returns it."""
-    end = time.monotonic() + patience
-    while True:
-        value = done()
-        if value:
-            return value
-        if time.monotonic() > end:
-            raise Lost(f"{what}: not within {patience} s")
-        time.sleep(0.02)
+class Cluster(kit.Cluster):
+    """Nodes without slots. `data` returns a node's data directory, if that is not in `folder`."""
 
-
-def free_ports(count):
-    ports = []
-    for port in random.SystemRandom().sample(PORTS, len(PORTS)):
-        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            ports.append(port)
-        if len(ports) == count:
-            return ports
-    raise CannotLook(f"fewer than {count} ports are free in {PORTS}")
-
-
-class Cluster:
-    """Nodes 1 to `count`, each in the data directory that `data` names for it."""
-
-    def __init__(self, raftq, count, folder, data, flags):
-        self.raftq, self.count, self.folder, self.data = raftq, count, Path(folder), data
-        self.flags = flags
-        self.addrs = {n: f"127.0.0.1:{port}" for n, port in enumerate(free_ports(count), 1)}
-        self.running = {}
+    def __init__(self, raftq, count, folder, flags, data=None):
+        super().__init__(raftq, count, Path(folder), ["--slots", "0", *flags])
+        self.data = data or self.data
         self.leaders = {}
-        self.folder.mkdir(parents=True, exist_ok=True)
-
-    def ids(self):
-        return range(1, self.count + 1)
-
-    def log_path(self, node):
-        return self.folder / f"node{node}.log"
 
     def log_since(self, node, offset):
-        path = self.log_path(node)
-        return path.read_text(errors="replace")[offset:] if path.exists() else ""
+        return self.log(f"node-{node}")[offset:]
 
     def log_size(self, node):
         return len(self.log_since(node, 0))
 
-    def start(self, node, env=None):
-        peers = ",".join(f"{n}={addr}" for n, addr in self.addrs.items())
-        command = [self.raftq, "node", "--id", str(node), "--listen", self.addrs[node], "--peers", peers]
-        command += ["--data", str(self.data(node)), "--slots", "0", *self.flags]
-        with open(self.log_path(node), "ab") as log:
-            self.running[node] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=log,
-                env={**os.environ, **(env or {})},
-            )
-
-    def signal(self, node, number):
-        self.running[node].send_signal(number)
-
-    def kill(self, node):
-        child = self.running.pop(node, None)
-        if child:
-            child.kill()
-            child.wait()
-
-    def kill_all(self):
-        for node in list(self.running):
-            self.kill(node)
-
     def has_ended(self, node):
-        return node in self.running and self.running[node].poll() is not None
+        return node in self.exited()
 
-    def ended(self, node, patience=PATIENCE_S):
+    def ended(self, node, patience=kit.DEADLINE_S):
         """Waits for a node to end by itself and returns its exit code."""
-        child = self.running[node]
-        until(f"the end of node {node}", lambda: child.poll() is not None, patience)
-        del self.running[node]
-        return child.returncode
-
-    def cli(self, *args, nodes=None, given=None, timeout=60):
-        addrs = ",".join(self.addrs[n] for n in nodes or self.ids())
-        return subprocess.run(
-            [self.raftq, "--addrs", addrs, *args], input=given, capture_output=True, text=True, timeout=timeout
-        )
+        code = self.nodes[node].exit_code(patience)
+        del self.nodes[node]
+        return code
 
     def text(self, node, lines):
         """Asks a node in text mode, a question a line, and returns all it answers."""
@@ -157,7 +90,7 @@ class Cluster:
         return got.decode(errors="replace")
 
     def addr_of(self, node):
-        host, port = self.addrs[node].rsplit(":", 1)
+        host, port = self.addr(node).rsplit(":", 1)
         return host, int(port)
 
     def values(self, node, command="status"):
@@ -170,15 +103,15 @@ class Cluster:
 
     def note_leaders(self, nodes=None):
         """Notes who leads in which term; two in one term are a broken promise."""
-        for node in nodes or list(self.running):
+        for node in nodes or list(self.nodes):
             seen = self.values(node)
             if seen.get("role") == "leader":
                 term = int(seen["term"])
                 if self.leaders.setdefault(term, node) != node:
                     raise Lost(f"nodes {self.leaders[term]} and {node} both led in term {term}")
 
-    def status(self, nodes=None):
-        answer = self.cli("cluster", "status", "--json", "--timeout", "2s", nodes=nodes)
+    def status(self):
+        answer = self.call("cluster", "status", "--json", "--timeout", "2s")
         if answer.returncode not in (0, 5) or not answer.stdout:
             return None
         status = json.loads(answer.stdout)
@@ -187,7 +120,7 @@ class Cluster:
     def wait_leader(self, nodes=None):
         """Waits until a node leads and takes writes; returns its number."""
         def ready():
-            for node in nodes or self.ids():
+            for node in nodes or self.ids:
                 seen = self.values(node)
                 if seen.get("role") == "leader" and seen.get("ready") == "true":
                     return node
@@ -225,7 +158,7 @@ class Cluster:
             # Digests come every 64 entries: each of these is one or more.
             if min(at) < floor:
                 for _ in range(8):
-                    self.cli("submit", "--queue", "filler", "--payload", "x", "--timeout", "5s")
+                    self.call("submit", "--queue", "filler", "--payload", "x", "--timeout", "5s")
             return None
         return until("equal digests", same)
 
@@ -251,9 +184,8 @@ class Load:
             sizes = [LARGE if n % 16 == 0 else self.payload for n in range(self.size)]
             jobs = [{"queue": "cuts", "id": one, "payload": (one + " ") * (size // 33)} for one, size in zip(ids, sizes)]
             lines = "".join(json.dumps(job) + "\n" for job in jobs)
-            addrs = ",".join(self.cluster.addrs.values())
             child = subprocess.Popen(
-                [self.cluster.raftq, "--addrs", addrs, "submit", "--batch", "-", "--timeout", "10s"],
+                self.cluster.command("submit", "--batch", "-", "--timeout", "10s"),
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
             )
             with self.lock:
@@ -295,7 +227,7 @@ def held_by(cluster, node, ids):
 def check_acked(cluster, ids, tend=lambda: None):
     """Every node holds every acknowledged job, once all have caught up. Calls `tend` at every look until then."""
     cluster.settle(tend)
-    for node in cluster.ids():
+    for node in cluster.ids:
         missing = held_by(cluster, node, ids)
         if missing:
             raise Lost(f"node {node} lacks {len(missing)} of {len(ids)} acknowledged jobs, {missing[0]} is one")
@@ -303,7 +235,7 @@ def check_acked(cluster, ids, tend=lambda: None):
 
 def check_all(cluster, ids):
     """The leader's list holds every job ever acknowledged."""
-    answer = cluster.cli("list", "--json", "--queue", "cuts", "--limit", "100000000", "--timeout", "60s", timeout=600)
+    answer = cluster.call("list", "--json", "--queue", "cuts", "--limit", "100000000", "--timeout", "60s", timeout=600)
     if answer.returncode != 0:
         raise CannotLook(f"the list of jobs broke off: {answer.stderr[-300:]}")
     held = {json.loads(line)["id"] for line in answer.stdout.splitlines()}
@@ -329,14 +261,6 @@ class Progress:
 
     def get(self, key):
         return self.figures.get(key, 0)
-
-
-def end_on_signals():
-    """Lets SIGTERM and SIGHUP end the program as Ctrl-C does, so that everything is cleaned up."""
-    def end(number, _frame):
-        raise KeyboardInterrupt(f"signal {number}")
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, end)
 
 
 def die(code, text):

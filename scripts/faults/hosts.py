@@ -10,6 +10,7 @@ import argparse
 import json
 import os
 import shutil
+import subprocess
 import sys
 import threading
 import time
@@ -33,48 +34,48 @@ head -c 1000000 /dev/urandom
 
 def submit_at(cluster: Cluster, seconds: int) -> str:
     date = datetime.fromtimestamp(time.time() + seconds, timezone.utc)
-    return cluster.ok("submit", "--at", f"{date:%Y-%m-%dT%H:%M:%SZ}", "--", "true")
+    return cluster.cli("submit", "--at", f"{date:%Y-%m-%dT%H:%M:%SZ}", "--", "true")
 
 
 def payload(cluster: Cluster, size: int = 1_000_000) -> str:
-    (cluster.root / "payload").write_bytes(os.urandom(size))
-    return f"@{cluster.root / 'payload'}"
+    (cluster.folder / "payload").write_bytes(os.urandom(size))
+    return f"@{cluster.folder / 'payload'}"
 
 
 def submit_payloads(cluster: Cluster, queue: str, count: int, size: int = 1_000_000) -> list[str]:
     words = ("--timeout", "60s", "submit", "--queue", queue, "--payload", payload(cluster, size))
     with ThreadPoolExecutor(8) as pool:
-        return list(pool.map(lambda _: cluster.ok(*words), range(count)))
+        return list(pool.map(lambda _: cluster.cli(*words), range(count)))
 
 
 def count(cluster: Cluster, queue: str, status: str) -> int:
-    listed = cluster.ok("--json", "list", "--queue", queue, "--status", status, "--limit", 1000)
+    listed = cluster.cli("--json", "list", "--queue", queue, "--status", status, "--limit", 1000)
     return len(listed.splitlines())
 
 
 def require_true_time(cluster: Cluster) -> None:
     later, began = submit_at(cluster, 3600), time.monotonic()
-    cluster.ok("submit", "--in", "4s", "--wait", "--", "true")
+    cluster.cli("submit", "--in", "4s", "--wait", "--", "true")
     require(3.9 < time.monotonic() - began < 6, "--in 4s takes 4 s")
     require(cluster.job(later)["status"] == "pending", "a job for an hour from now waits")
 
 
 def runs_tonight(cluster: Cluster) -> bool:
-    cron = json.loads(cluster.ok("--json", "cron", "show", "nightly"))
+    cron = json.loads(cluster.cli("--json", "cron", "show", "nightly"))
     return 0 < int(cron["next_ms"]) / 1000 - time.time() <= DAY
 
 
 def require_commands_run(cluster: Cluster) -> None:
-    jobs = [cluster.ok("submit", "--", "sleep", "1") for _ in range(12)]
-    require(cluster.run("--timeout", "20s", "wait", *jobs).returncode == 0, "commands run")
+    jobs = [cluster.cli("submit", "--", "sleep", "1") for _ in range(12)]
+    require(cluster.call("--timeout", "20s", "wait", *jobs).returncode == 0, "commands run")
 
 
 def clock_jump(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
-        cluster.ok("cron", "add", "nightly", "0 3 * * *", "--", "true")
-        dated, done = submit_at(cluster, 30 * DAY), cluster.ok("submit", "--", "true")
-        waiting = cluster.ok("submit", "--queue", "idle", "--ttl", "2d", "--payload", "x")
+        cluster.start_nodes()
+        cluster.cli("cron", "add", "nightly", "0 3 * * *", "--", "true")
+        dated, done = submit_at(cluster, 30 * DAY), cluster.cli("submit", "--", "true")
+        waiting = cluster.cli("submit", "--queue", "idle", "--ttl", "2d", "--payload", "x")
         for seconds in (4, 14):
             cluster.shift_clocks([1, 2], YEAR)
             time.sleep(seconds - 1)
@@ -93,30 +94,30 @@ def clock_jump(binary: str) -> None:
 
 def clock_behind(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
-        cluster.ok("cron", "add", "often", "*/2 * * * * *", "--", "true")
-        cluster.ok("cron", "add", "hourly", "@every 1h", "--", "true")
+        cluster.start_nodes()
+        cluster.cli("cron", "add", "often", "*/2 * * * * *", "--", "true")
+        cluster.cli("cron", "add", "hourly", "@every 1h", "--", "true")
         time.sleep(5)
         cluster.shift_clocks(cluster.ids, -3600)
         time.sleep(5)
         cluster.shift_clocks(cluster.ids, 0)
         time.sleep(15)
         cluster.show_status()
-        jobs = [json.loads(line) for line in cluster.ok("--json", "list").splitlines()]
+        jobs = [json.loads(line) for line in cluster.cli("--json", "list").splitlines()]
         slots = [int(job["id"][:12], 16) / 1000 for job in jobs]
         require(len(set(slots)) == len(slots), "no slot fires twice")
         require(time.time() - max(slots) < 4, "the cron keeps firing")
-        require(not cluster.ok("--json", "list", "--cron", "hourly"), "no cron fires early")
+        require(not cluster.cli("--json", "list", "--cron", "hourly"), "no cron fires early")
 
 
 def bad_boot(binary: str) -> None:
     with Cluster(binary, nodes=1) as cluster:
-        cluster.start()
-        done = cluster.ok("submit", "--", "true")
-        cluster.ok("wait", done)
+        cluster.start_nodes()
+        done = cluster.cli("submit", "--", "true")
+        cluster.cli("wait", done)
         cluster.kill()
         cluster.shift_clocks([1], 30 * DAY)
-        cluster.start()
+        cluster.start_nodes()
         cluster.accepts()
         time.sleep(3)
         cluster.shift_clocks([1], 0)
@@ -134,18 +135,18 @@ def already_ahead(binary: str) -> None:
         return
     with Cluster(released, nodes=1) as cluster:
         cluster.shift_clocks([1], YEAR)
-        cluster.start()
-        cluster.ok("cron", "add", "nightly", "0 3 * * *", "--", "true")
+        cluster.start_nodes()
+        cluster.cli("cron", "add", "nightly", "0 3 * * *", "--", "true")
         cluster.shift_clocks([1], 0)
-        cluster.ok("backup", "save", cluster.root / "backup")
+        cluster.cli("backup", "save", cluster.folder / "backup")
         cluster.binary = binary
         for is_restored in (False, True):
             cluster.kill()
             if is_restored:
-                shutil.rmtree(cluster.disk(1) / "data")
-                where = ("--data", cluster.disk(1) / "data", "--advertise", "10.68.0.1:7101")
-                cluster.ok("backup", "restore", cluster.root / "backup", *where)
-            cluster.start()
+                shutil.rmtree(cluster.data(1))
+                where = ("--data", cluster.data(1), "--advertise", "10.68.0.1:7101")
+                cluster.cli("backup", "restore", cluster.folder / "backup", *where)
+            cluster.start_nodes()
             cluster.show_status()
             until("the cron runs tonight", 30, lambda: runs_tonight(cluster))
             require_true_time(cluster)
@@ -153,8 +154,9 @@ def already_ahead(binary: str) -> None:
 
 def leader_ahead(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
-        cluster.token = cluster.ok("token", "add", "app", "--role", "admin", "--expires", "30d")
+        cluster.start_nodes()
+        token = cluster.cli("token", "add", "app", "--role", "admin", "--expires", "30d")
+        cluster.env["RAFTQ_TOKEN"] = token
         cluster.shift_clocks([cluster.leader()], YEAR)
         time.sleep(3)
         cluster.show_status()
@@ -163,32 +165,32 @@ def leader_ahead(binary: str) -> None:
 
 def outputs_fill_disks(binary: str) -> None:
     with Cluster(binary, disk_mib=400) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         rows = "\n".join(map(str, ["n", *range(400)]))
         command = ("sh", "-c", "head -c 1000000 /dev/zero; exit 1", "{n}")
-        cluster.ok("submit", "--csv", "-", "--keep-output", "1MiB", "--", *command, stdin=rows)
+        cluster.cli("submit", "--csv", "-", "--keep-output", "1MiB", "--", *command, input=rows)
         until("a disk is full", 120, lambda: cluster.exited() or cluster.finds("disk_full"))
         time.sleep(20)
         code = cluster.show_status()
         require(not cluster.exited(), "no node has exited")
         require(code == 5, "the status reports a problem")
         cluster.kill()
-        doctor = cluster.run("doctor", "--data", cluster.disk(1) / "data")
+        doctor = cluster.call("doctor", "--data", cluster.data(1))
         print(f"  | {doctor.stdout.splitlines()[-1]}")
-        cluster.start()
-        cluster.ok("queue", "pause", "default")
-        cluster.ok("dead", "purge", "--all")
+        cluster.start_nodes()
+        cluster.cli("queue", "pause", "default")
+        cluster.cli("dead", "purge", "--all")
         until("jobs are accepted after a restart and a purge", 60, cluster.accepts)
         require(not cluster.exited(), "no node has exited")
 
 
 def spare_files(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         submit_payloads(cluster, "big", 450, 500_000)
         for node in cluster.ids:
             cluster.fill(node, 100)
-        cluster.spawn(0, "worker", "--queue", "big", "--slots", 1, "--exec", "true")
+        cluster.start_client("worker", "--queue", "big", "--slots", 1, "--exec", "true")
         until("the queue drains", 180, lambda: count(cluster, "big", "pending") == 0)
         cluster.show_status()
         until("jobs are accepted", 60, cluster.accepts)
@@ -198,18 +200,18 @@ def spare_files(binary: str) -> None:
 
 def full_follower(binary: str) -> None:
     with Cluster(binary, disk_mib=400) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         follower, other = cluster.followers()
         cluster.fill(follower, 1)
         time.sleep(7)
         code = cluster.show_status()
         require(cluster.accepts(), "the other nodes accept jobs")
         require(code == 5 and cluster.finds("disk_full", follower), "the status names the disk")
-        require(cluster.run("cluster", "may-stop", other).returncode == 5, "may-stop says no")
+        require(cluster.call("cluster", "may-stop", other).returncode == 5, "may-stop says no")
         submit_payloads(cluster, "big", 50)
         require_commands_run(cluster)
         first = ("--addrs", f"10.68.0.{follower}:7101,10.68.0.{other}:7101", "--timeout", "3s")
-        require(cluster.run(*first, "list").returncode == 0, "reads avoid the full node")
+        require(cluster.call(*first, "list").returncode == 0, "reads avoid the full node")
         require(not cluster.exited(), "no node has exited")
         (cluster.disk(follower) / "other").unlink()
         until("the follower catches up", 30, lambda: not cluster.status()["findings"])
@@ -217,21 +219,21 @@ def full_follower(binary: str) -> None:
 
 def small_follower(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         follower = cluster.followers()[0]
         cluster.fill(follower, 150)
         jobs = submit_payloads(cluster, "big", 110)
         cluster.show_status()
         require(cluster.finds("disk_full", follower), "the backlog fills the small disk")
-        cluster.ok("cancel", *jobs)
-        cluster.ok("dead", "purge", "--cancelled", *jobs)
+        cluster.cli("cancel", *jobs)
+        cluster.cli("dead", "purge", "--cancelled", *jobs)
         until("the follower catches up", 30, lambda: not cluster.status()["findings"])
 
 
 def slow_links(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
-        running = [cluster.ok("submit", "--", "sleep", "600") for _ in range(3)]
+        cluster.start_nodes()
+        running = [cluster.cli("submit", "--", "sleep", "600") for _ in range(3)]
         term = cluster.status()["term"]
         for mbits, jobs in ((100, 64), (20, 24)):
             cluster.limit_links(mbits)
@@ -243,30 +245,30 @@ def slow_links(binary: str) -> None:
 
 def slow_syncs(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         cluster.delay_syncs(cluster.ids, 350)
         for _ in range(3):
-            cluster.ok("submit", "--", "true")
+            cluster.cli("submit", "--", "true")
             leader = cluster.leader()
             cluster.kill(leader)
             until("a new leader accepts jobs", 10, cluster.accepts)
-            cluster.start(leader)
+            cluster.start_nodes(leader)
         cluster.show_status()
 
 
 def hung_follower(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         follower, other = cluster.followers()
         system("fsfreeze", "-f", cluster.disk(follower))
         try:
             for _ in range(6):
-                cluster.ok("submit", "--queue", "idle", "--payload", "x")
+                cluster.cli("submit", "--queue", "idle", "--payload", "x")
                 time.sleep(1)
             code = cluster.show_status()
-            require(cluster.run("cluster", "may-stop", other).returncode == 5, "may-stop says no")
+            require(cluster.call("cluster", "may-stop", other).returncode == 5, "may-stop says no")
             require(code == 5 and cluster.finds("disk_stalled", follower), "the status says why")
-            require("outstanding" in cluster.log(follower), "the node logs it")
+            require("outstanding" in cluster.nodes[follower].log(), "the node logs it")
             require_commands_run(cluster)
         finally:
             system("fsfreeze", "-u", cluster.disk(follower))
@@ -275,7 +277,7 @@ def hung_follower(binary: str) -> None:
 
 def slow_leader(binary: str) -> None:
     with Cluster(binary) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         leader = cluster.leader()
         cluster.delay_syncs([leader], 800)
         try:
@@ -287,25 +289,26 @@ def slow_leader(binary: str) -> None:
 def dead_follower(binary: str) -> None:
     with Cluster(binary) as cluster:
         cluster.flags = ["--log-keep", "1MiB"]
-        cluster.start()
+        cluster.start_nodes()
         leader = cluster.leader()
         cluster.kill(cluster.followers()[0])
         submit_payloads(cluster, "big", 20)
         time.sleep(5)
-        before = len(cluster.log(leader).splitlines())
+        log = cluster.nodes[leader].log
+        before = len(log().splitlines())
         time.sleep(15)
         cluster.show_status()
-        require(len(cluster.log(leader).splitlines()) - before < 3, "the leader's log stays quiet")
+        require(len(log().splitlines()) - before < 3, "the leader's log stays quiet")
 
 
 def slow_backup(binary: str) -> None:
     with Cluster(binary, nodes=1, disk_mib=600) as cluster:
         cluster.flags = ["--log-keep", "1MiB"]
-        cluster.start()
-        cluster.ok("queue", "retain", "busy", "--count", 0)
-        cluster.spawn(0, "worker", "--queue", "busy", "--exec", "true")
+        cluster.start_nodes()
+        cluster.cli("queue", "retain", "busy", "--count", 0)
+        cluster.start_client("worker", "--queue", "busy", "--exec", "true")
         submit_payloads(cluster, "kept", 100)
-        stream = cluster.spawn(0, "backup", "save", "-", pipes=True).stdout
+        stream = cluster.start_client("backup", "save", "-", stdout=subprocess.PIPE).stdout
         assert stream is not None
         try:
             for _ in range(60):
@@ -319,20 +322,20 @@ def slow_backup(binary: str) -> None:
 def soak(binary: str, minutes: float) -> None:
     """All conditions together, with a clock jump and a leader kill."""
     with Cluster(binary, disk_mib=500) as cluster:
-        cluster.start()
+        cluster.start_nodes()
         cluster.limit_links(20)
         cluster.delay_syncs(cluster.ids, 100)
-        handler, ran = cluster.root / "handler", cluster.root / "ran"
+        handler, ran = cluster.folder / "handler", cluster.folder / "ran"
         handler.write_text(HANDLER)
         handler.chmod(0o755)
-        cluster.spawn(0, "worker", "--queue", "big", "--slots", 2, "--exec", handler)
-        long = [cluster.ok("submit", "--", "sleep", "100000") for _ in range(6)]
+        cluster.start_client("worker", "--queue", "big", "--slots", 2, "--exec", handler)
+        long = [cluster.cli("submit", "--", "sleep", "100000") for _ in range(6)]
         words = ("submit", "--queue", "big", "--keep-output", "1MiB", "--payload", payload(cluster))
         is_over, acknowledged = threading.Event(), set[str]()
 
         def keep_submitting() -> None:
             while not is_over.is_set():
-                result = cluster.run(*words)
+                result = cluster.call(*words)
                 acknowledged.update(result.stdout.split() if result.returncode == 0 else [])
 
         with ThreadPoolExecutor() as pool, ExitStack() as stack:
@@ -349,7 +352,7 @@ def soak(binary: str, minutes: float) -> None:
             cluster.kill(killed)
             time.sleep(10)
             # The leader does not slow down for this node, so it may lag while the link is full.
-            cluster.launch(killed)
+            cluster.start_node(killed)
             time.sleep(minutes * 20)
         for submitter in submitters:
             submitter.result()
@@ -361,7 +364,7 @@ def soak(binary: str, minutes: float) -> None:
         print("  ok: the killed node has caught up", flush=True)
         attempts = [cluster.job(it)["attempt"] for it in surviving]
         require(set(attempts) == {1}, f"none of {len(attempts)} surviving long jobs has restarted")
-        until("no problem remains", 60, lambda: cluster.run("cluster", "status").returncode == 0)
+        until("no problem remains", 60, lambda: cluster.call("cluster", "status").returncode == 0)
         require(cluster.accepts(), "jobs are accepted")
 
 

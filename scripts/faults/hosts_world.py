@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import signal
 import struct
 import subprocess
-import tempfile
+import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+import cluster
+
 SHIM = Path(__file__).resolve().parents[2] / "tests/shims/cheap_host.c"
 MIB = 1 << 20
 
-
-class Violation(Exception):
-    """raftq did not do what the trial requires."""
+# raftq did not do what the trial requires.
+Violation = cluster.Failure
 
 
 def require(holds: object, what: str) -> None:
@@ -31,10 +32,7 @@ def require(holds: object, what: str) -> None:
 
 def until(what: str, seconds: float, holds: Callable[[], object]) -> None:
     began = time.monotonic()
-    while not holds():
-        if time.monotonic() - began > seconds:
-            raise Violation(f"expected within {seconds} s that {what}")
-        time.sleep(0.2)
+    cluster.until(what, holds, seconds, pause=0.2)
     print(f"  ok after {time.monotonic() - began:.1f} s: {what}", flush=True)
 
 
@@ -42,24 +40,22 @@ def system(*command: object) -> None:
     subprocess.run([str(word) for word in command], check=True, stdout=subprocess.DEVNULL)
 
 
-class Cluster(ExitStack):
+class Cluster(cluster.Cluster):
     """Needs root. Leaving the context removes every process, mount and namespace."""
 
+    # Each trial sets its own deadlines.
+    timeout_s = 3600
+
     def __init__(self, binary: str, nodes: int = 3, disk_mib: int = 1000) -> None:
-        super().__init__()
-        self.binary, self.disk_mib = binary, disk_mib
-        self.ids = list(range(1, nodes + 1))
-        self.slots = 4
-        self.flags: list[str] = []
-        self.token = ""
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        self.root = Path(tempfile.mkdtemp(prefix="raftq-hosts-"))
-        self.callback(shutil.rmtree, self.root)
+        super().__init__(binary, nodes)
+        self.disk_mib, self.slots = disk_mib, 4
+        self.addrs = ["0.0.0.0:7101"] * nodes
+        self.peers = {node: f"10.68.0.{node}:7101" for node in self.ids}
 
     def __enter__(self) -> Cluster:
         with ExitStack() as on_error:
             on_error.callback(self.close)
-            system("cc", "-O2", "-shared", "-fPIC", "-o", self.root / "shim.so", SHIM, "-ldl")
+            system("cc", "-O2", "-shared", "-fPIC", "-o", self.folder / "shim.so", SHIM, "-ldl")
             self._add_namespace(0)
             self._ip(0, "link add br0 up type bridge", "addr add 10.68.0.254/24 dev br0")
             for node in self.ids:
@@ -68,7 +64,7 @@ class Cluster(ExitStack):
         return self
 
     def _namespace(self, host: int) -> str:
-        return f"{self.root.name}-{host}"
+        return f"{self.folder.name}-{host}"
 
     def _ip(self, host: int, *commands: str) -> None:
         for command in commands:
@@ -84,7 +80,7 @@ class Cluster(ExitStack):
         veth = f"link add v{node} type veth peer name eth0 netns {self._namespace(node)}"
         self._ip(0, veth, f"link set v{node} master br0 up")
         self._ip(node, f"addr add 10.68.0.{node}/24 dev eth0", "link set eth0 up")
-        image = self.root / f"{node}.img"
+        image = self.folder / f"{node}.img"
         system("truncate", "-s", f"{self.disk_mib}M", image)
         system("mkfs.ext4", "-q", "-m0", image)
         self.disk(node).mkdir()
@@ -93,7 +89,7 @@ class Cluster(ExitStack):
         self._settings(node).write_bytes(bytes(16))
 
     def _settings(self, node: int) -> Path:
-        return self.root / f"{node}.settings"
+        return self.folder / f"{node}.settings"
 
     def _set(self, nodes: Sequence[int], offset: int, value: int) -> None:
         for node in nodes:
@@ -117,7 +113,7 @@ class Cluster(ExitStack):
         self._ip(0, f"link set v{node} {state}")
 
     def disk(self, node: int) -> Path:
-        return self.root / f"disk{node}"
+        return self.folder / f"disk{node}"
 
     def free_mib(self, node: int) -> int:
         return shutil.disk_usage(self.disk(node)).free // MIB
@@ -127,76 +123,35 @@ class Cluster(ExitStack):
         taken_mib = self.free_mib(node) - left_mib
         system("fallocate", "-l", f"{taken_mib}M", self.disk(node) / "other")
 
-    def log(self, node: int) -> str:
-        return (self.root / f"{node}.log").read_text()
+    def data(self, node: int) -> Path:
+        return self.disk(node) / "data"
 
-    def _command(self, host: int, words: Sequence[object]) -> list[str]:
-        addrs = ",".join(f"10.68.0.{node}:7101" for node in self.ids)
-        env = [f"XDG_CONFIG_HOME={self.root}", f"RAFTQ_ADDRS={addrs}"]
-        if self.token and not host:
-            env.append(f"RAFTQ_TOKEN={self.token}")
-        if host:
-            env += [f"LD_PRELOAD={self.root / 'shim.so'}", f"CHEAP_HOST={self._settings(host)}"]
-        enter = ["nsenter", f"--net=/run/netns/{self._namespace(host)}", "env", *env]
-        return [*enter, self.binary, *map(str, words)]
+    def seeds(self) -> list[str]:
+        return list(self.peers.values())
 
-    def spawn(self, host: int, *words: object, pipes: bool = False) -> subprocess.Popen[bytes]:
-        """Starts raftq on a node's host, or on the clients' host 0."""
-        with (self.root / f"{host}.log").open("ab") as log:
-            process = subprocess.Popen(
-                self._command(host, words),
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE if pipes else log,
-                stderr=log,
-                cwd=self.root,
-            )
-        self.callback(process.wait)
-        self.callback(process.kill)
-        return process
+    def _enter(self, host: int) -> list[str]:
+        return ["nsenter", f"--net=/run/netns/{self._namespace(host)}"]
 
-    def start(self, *nodes: int) -> None:
-        self.launch(*nodes)
-        self.wait_until_ready(60)
+    def command(self, *words: object, at: Sequence[str] = (), binary: str = "") -> list[str]:
+        """Clients run on host 0."""
+        return [*self._enter(0), *super().command(*words, at=at, binary=binary)]
 
-    def launch(self, *nodes: int) -> None:
-        peers = ",".join(f"{node}=10.68.0.{node}:7101" for node in self.ids)
-        for node in nodes or self.ids:
-            where = ["--listen", "0.0.0.0:7101", "--data", self.disk(node) / "data"]
-            member = ["--id", node, "--peers", peers, "--insecure", "--slots", self.slots]
-            self.nodes[node] = self.spawn(node, "node", *where, *member, *self.flags)
+    def node_command(self, node: int) -> list[object]:
+        env = ["env", f"LD_PRELOAD={self.folder / 'shim.so'}", f"CHEAP_HOST={self._settings(node)}"]
+        flags = ["--insecure", "--slots", self.slots]
+        return [*self._enter(node), *env, *super().node_command(node), *flags]
 
-    def wait_until_ready(self, seconds: int) -> None:
-        self.ok("cluster", "ready", "--wait", "--timeout", f"{seconds}s")
-
-    def kill(self, *nodes: int) -> None:
-        for node in nodes or self.ids:
-            os.kill(self.nodes[node].pid, signal.SIGKILL)
-            self.nodes.pop(node).wait()
-
-    def exited(self) -> list[int]:
-        return [node for node, process in self.nodes.items() if process.poll() is not None]
-
-    def run(self, *words: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        command = self._command(0, words)
-        return subprocess.run(command, input=stdin, text=True, capture_output=True, check=False)
-
-    def ok(self, *words: object, stdin: str = "") -> str:
-        result = self.run(*words, stdin=stdin)
-        if result.returncode:
-            raise Violation(f"raftq {words} exited with {result.returncode}: {result.stderr}")
-        return result.stdout.strip()
+    def start_client(self, *words: object, **options: Any) -> cluster.Process:
+        return self.spawn("clients", self.command(*words), {}, **options)
 
     def accepts(self) -> bool:
-        return self.run("--timeout", "2s", "submit", "--", "true").returncode == 0
+        return self.call("--timeout", "2s", "submit", "--", "true").returncode == 0
 
     def job(self, job_id: str) -> Any:
-        return json.loads(self.ok("--json", "get", job_id))
+        return json.loads(self.cli("--json", "get", job_id))
 
     def status(self) -> Any:
-        return json.loads(self.run("--json", "cluster", "status").stdout or "{}")
-
-    def leader(self) -> int:
-        return int(self.ok("cluster", "leader"))
+        return json.loads(self.call("--json", "cluster", "status").stdout or "{}")
 
     def followers(self) -> list[int]:
         leader = self.leader()
@@ -208,7 +163,7 @@ class Cluster(ExitStack):
 
     def show_status(self) -> int:
         """Prints `cluster status`, and returns its exit code."""
-        result = self.run("cluster", "status")
+        result = self.call("cluster", "status")
         for line in [*result.stdout.splitlines(), f"exit code {result.returncode}"]:
             print(f"  | {line}", flush=True)
         return result.returncode

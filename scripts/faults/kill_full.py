@@ -51,7 +51,7 @@ def parse():
 
 
 def victims(cluster, number, dice):
-    ids = list(cluster.ids())
+    ids = list(cluster.ids)
     leader = next((n for n in ids if cluster.values(n).get("role") == "leader"), ids[0])
     return [
         ("a node", [dice.choice(ids)]),
@@ -71,7 +71,7 @@ def kill(cluster, load, number, dice):
     time.sleep(dice.uniform(*DEAD_S))
     began = time.monotonic()
     for node in nodes:
-        cluster.start(node)
+        cluster.start_node(node)
     until("all nodes ready", lambda: die_if_ended(cluster) or are_ready(cluster))
     whole = time.monotonic() - began
     # What ran before the kill is counted when its process ends: more than that has to come.
@@ -84,22 +84,22 @@ def kill(cluster, load, number, dice):
 
 def are_ready(cluster):
     """Each node says of itself that it has caught up. Its peers may not have missed it yet."""
-    return all(cluster.values(node).get("ready") == "true" for node in cluster.ids())
+    return all(cluster.values(node).get("ready") == "true" for node in cluster.ids)
 
 
 def die_if_ended(cluster):
-    for node in cluster.ids():
+    for node in cluster.ids:
         if cluster.has_ended(node):
             raise Lost(f"node {node} has ended by itself: {cluster.log_since(node, 0)[-600:]}")
 
 
 def round_of(options, folder, first, dice):
     """Kills until all is done or the cluster is full. Returns the kills, the nodes killed, the jobs and the seconds."""
-    cluster = Cluster(program(), options.nodes, folder, lambda node: folder / f"data{node}", FLAGS)
+    cluster = Cluster(program(), options.nodes, folder, FLAGS)
     load = None
     try:
-        for node in cluster.ids():
-            cluster.start(node)
+        for node in cluster.ids:
+            cluster.start_node(node)
         cluster.wait_leader()
         prefix = f"{dice.getrandbits(88):022x}"
         load, began = Load(cluster, prefix, lanes=LANES, size=BATCH, payload=256), time.monotonic()
@@ -115,7 +115,7 @@ def round_of(options, folder, first, dice):
     finally:
         if load:
             load.stop(at_once=True)
-        cluster.kill_all()
+        cluster.kill()
 
 
 def main():

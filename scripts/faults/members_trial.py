@@ -11,41 +11,34 @@ Exit code 1: something acknowledged was lost, or a command did not do what it sh
 
 import argparse
 import json
-import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+import cluster as kit
+from cluster import Failure as Broken
 
 PATIENCE_S = 60.0  # for anything that is waited for
 LOOK_S = 0.1  # from one look to the next
 SUBMIT_PAUSE_S, COMMAND_PAUSE_S = 0.02, 0.25  # of the two submitters
 CALM_S = 3.0  # of load without a change, for comparison
-PORT_FIRST = 23001
 RETIRED = 10  # the exit code of a node that was removed or replaced
 NOBODY = "99"  # an id that no node has
 VOTER = ("follower", "leader")
 
-
-class Broken(Exception):
-    """A promise was broken."""
-
-
-def until(what: str, holds: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_S
-    while not holds():
-        if time.monotonic() > end:
-            raise Broken(f"not within {PATIENCE_S:g} s: {what}")
-        time.sleep(LOOK_S)
+until = partial(kit.until, seconds=PATIENCE_S, pause=LOOK_S)
 
 
 class Node:
@@ -53,17 +46,12 @@ class Node:
 
     def __init__(self, cluster: "Cluster", addr: str, data: Path, flags: tuple[str, ...]) -> None:
         self.addr, self.data, self.flags = addr, data, flags
-        self.log = cluster.folder / f"start-{len(cluster.nodes)}.log"
-        words = [cluster.program, "node", "--slots", "2", "--listen", addr, "--data", str(data), *flags]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=cluster.env)
+        words = [cluster.kit.binary, "node", "--slots", "2", "--listen", addr, "--data", data, *flags]
+        self.process = cluster.kit.start(f"start-{len(cluster.nodes)}", *words)
+        self.log, self.kill = self.process.log_path, self.process.kill
 
     def runs(self) -> bool:
         return self.process.poll() is None
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
 
     def says(self, words: str) -> str:
         """Waits for a line of its log with these words, and returns it."""
@@ -74,31 +62,27 @@ class Node:
         return re.sub(r"^\[.*?\] ", "", lines[-1])
 
     def ends(self, code: int, words: str) -> str:
-        until(f"the end of the node that writes {self.log}", lambda: not self.runs())
-        if self.process.returncode != code:
+        if self.process.exit_code(PATIENCE_S) != code:
             raise Broken(f"exit code {self.process.returncode}, not {code}: {self.log}")
         return f"exit {code}: {self.says(words)}"
 
 
 class Cluster:
-    """Nodes on a loopback address of this process's own."""
+    """Nodes that join and leave, and so have no fixed number or address."""
 
     def __init__(self, program: str, folder: Path) -> None:
-        self.program, self.folder = program, folder
-        self.env = {"PATH": os.environ.get("PATH", os.defpath), "XDG_CONFIG_HOME": str(folder)}
-        high, middle, low = os.getpid().to_bytes(3, "big")
-        self.host = f"127.{high + 1}.{middle}.{low}"
+        self.kit, self.folder = kit.Cluster(program, 3, folder), folder
         self.nodes: list[Node] = []  # every start there was
 
     def found(self) -> None:
-        peers = ",".join(f"{at + 1}={self.host}:{PORT_FIRST + at}" for at in range(3))
-        for node in [self.start("--id", id, "--peers", peers) for id in "123"]:
+        peers = ",".join(f"{id}={addr}" for id, addr in self.kit.peers.items())
+        for node in [self.start("--id", str(id), "--peers", peers, addr=addr) for id, addr in self.kit.peers.items()]:
             self.wait_role(node, *VOTER)
 
     def start(self, *flags: str, addr: str = "", data: Path | None = None) -> Node:
         """Starts a node, at a new address and with a new directory unless they are given."""
-        at = len(self.nodes)
-        self.nodes.append(Node(self, addr or f"{self.host}:{PORT_FIRST + at}", data or self.folder / f"data-{at}", flags))
+        addr = addr or f"127.0.0.1:{kit.free_ports(1)[0]}"
+        self.nodes.append(Node(self, addr, data or self.kit.data(len(self.nodes)), flags))
         return self.nodes[-1]
 
     def join(self, *flags: str, addr: str = "", data: Path | None = None) -> Node:
@@ -111,8 +95,7 @@ class Cluster:
         return ",".join(dict.fromkeys(node.addr for node in self.nodes if node.runs()))
 
     def ask(self, *words: str, at: str = "") -> "subprocess.CompletedProcess[str]":
-        line = [self.program, "--addrs", at or self.addrs() or self.nodes[0].addr, *words]
-        return subprocess.run(line, capture_output=True, text=True, env=self.env, timeout=2 * PATIENCE_S, check=False)
+        return self.kit.call(*words, at=[at or self.addrs() or self.nodes[0].addr], timeout=2 * PATIENCE_S)
 
     def verb(self, code: int, *words: str) -> str:
         """Runs a verb of `cluster`, which must exit so; returns what it said."""
@@ -332,7 +315,7 @@ def moments(cluster: Cluster, _load: Load) -> None:
     print("\n| moment | verb | what it did |\n|---|---|---|")
     for moment in (wrong_id, twice, another_change, no_quorum):
         for verb, said in moment(cluster):
-            said = said.replace(f"{cluster.folder}/", "").replace(cluster.host, "HOST")
+            said = said.replace(f"{cluster.folder}/", "")
             print(f"| {moment.__name__.replace('_', ' ')} | {verb} | {said} |", flush=True)
 
 
@@ -344,7 +327,7 @@ def main() -> int:
     args = parser.parse_args()
     if not shutil.which(args.program):
         parser.error(f"{args.program} is no program; build one: cargo build --release")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    kit.end_on_signals()
     cluster, load = Cluster(args.program, Path(tempfile.mkdtemp(prefix="raftq-members-"))), None
     try:
         cluster.found()
@@ -361,8 +344,7 @@ def main() -> int:
     finally:
         if load:
             load.over.set()
-        for node in cluster.nodes:
-            node.kill()
+        cluster.kit.close()
     shutil.rmtree(cluster.folder, ignore_errors=True)
     return 0
 

@@ -7,7 +7,6 @@ import fcntl
 import os
 import random
 import shutil
-import signal
 import struct
 import subprocess
 import sys
@@ -162,17 +161,17 @@ class Run:
         self.options, self.progress = options, progress
         self.disks = Disks(folder, options.fs)
         data = lambda node: self.disks.mount_point(node) / "data"
-        self.cluster = Cluster(program(), NODES, folder, data, FLAGS)
+        self.cluster = Cluster(program(), NODES, folder, FLAGS, data)
         self.acked = []
         # Where each node's log stood when its disk was filled.
         self.filled = {}
         self.env = {"LD_PRELOAD": str(compile_shim("lying_sync", folder))} if options.lying_disk else {}
 
     def start(self, node):
-        self.cluster.start(node, self.env)
+        self.cluster.start_node(node, **self.env)
 
     def go(self):
-        for node in self.cluster.ids():
+        for node in self.cluster.ids:
             self.disks.make(node)
             self.start(node)
         self.cluster.wait_leader()
@@ -204,14 +203,14 @@ class Run:
 
     def cut_all(self, dice, _leader, load):
         """The power of all machines fails at once."""
-        self.disks.cut(self.cluster.ids())
+        self.disks.cut(self.cluster.ids)
         # Long enough for a node to notice, or not.
         time.sleep(dice.choice([0, 0, 0.02, 0.3]))
-        self.cluster.kill_all()
+        self.cluster.kill()
         load.stop(at_once=True)
-        for node in self.cluster.ids():
+        for node in self.cluster.ids:
             self.disks.again(node)
-        order = list(self.cluster.ids())
+        order = list(self.cluster.ids)
         dice.shuffle(order)
         for node in order:
             self.start(node)
@@ -222,39 +221,39 @@ class Run:
     def cut_one(self, dice, leader, load):
         """One machine loses its power while another one sleeps: what the two acknowledged without the sleeper
         must be on the disk of the one that was cut, for the next majority is these two."""
-        others = [node for node in self.cluster.ids() if node != leader]
+        others = [node for node in self.cluster.ids if node != leader]
         sleeper = dice.choice(others)
         awake = [node for node in others if node != sleeper]
         victim = dice.choice([leader, *awake])
-        witness = next(node for node in self.cluster.ids() if node not in (sleeper, victim))
+        witness = next(node for node in self.cluster.ids if node not in (sleeper, victim))
         # One that sleeps still finds what the system took in for it; one that is down finds nothing.
         is_down = dice.random() < 0.5
         if is_down:
             self.cluster.kill(sleeper)
         else:
-            self.cluster.signal(sleeper, signal.SIGSTOP)
+            self.cluster.nodes[sleeper].freeze()
         time.sleep(dice.uniform(0.2, 0.6))
         self.disks.cut([victim])
         time.sleep(dice.choice([0, 0, 0.02, 0.3]))
         self.cluster.kill(victim)
         acked = load.stop(at_once=True)
         # The only other one that knows sleeps now.
-        self.cluster.signal(witness, signal.SIGSTOP)
+        self.cluster.nodes[witness].freeze()
         self.disks.again(victim)
         self.start(victim)
         if is_down:
             self.start(sleeper)
         else:
-            self.cluster.signal(sleeper, signal.SIGCONT)
+            self.cluster.nodes[sleeper].thaw()
         after = self.cluster.wait_leader(nodes=[victim, sleeper])
         until(f"every acknowledged job on node {after}", lambda: not held_by(self.cluster, after, acked))
-        self.cluster.signal(witness, signal.SIGCONT)
+        self.cluster.nodes[witness].thaw()
         role = "leader" if victim == leader else "follower"
         return f"{role} {victim}, {sleeper} {'down' if is_down else 'asleep'}, leads {after}"
 
     def fill(self, dice, leader, load):
         """A disk is full: its node refuses new jobs or stops, says why, and goes on when there is room."""
-        victims = list(self.cluster.ids()) if dice.random() < 0.3 else [dice.choice(list(self.cluster.ids()))]
+        victims = list(self.cluster.ids) if dice.random() < 0.3 else [dice.choice(list(self.cluster.ids))]
         self.filled = {node: self.cluster.log_size(node) for node in victims}
         for node in victims:
             self.disks.fill(node)
@@ -295,7 +294,7 @@ class Run:
                 self.start(node)
 
     def end(self):
-        self.cluster.kill_all()
+        self.cluster.kill()
         self.disks.remove_all()
 
 

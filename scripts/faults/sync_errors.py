@@ -58,9 +58,9 @@ def parse():
 class Run:
     def __init__(self, folder, shim, progress):
         self.folder, self.shim, self.progress = Path(folder), shim, progress
-        self.cluster = Cluster(program(), NODES, folder, lambda node: self.folder / f"data{node}", FLAGS)
+        self.cluster = Cluster(program(), NODES, folder, FLAGS)
         self.acked = []
-        for node in self.cluster.ids():
+        for node in self.cluster.ids:
             self.start(node)
         self.cluster.wait_leader()
 
@@ -74,7 +74,7 @@ class Run:
             "SHIM_CONTROL": str(self.file(node, "control")),
             "SHIM_TRACE": str(self.file(node, "trace")),
         }
-        self.cluster.start(node, env)
+        self.cluster.start_node(node, **env)
 
     def arm(self, node, kind, number):
         call, how, _words = KINDS[kind]
@@ -93,7 +93,7 @@ class Run:
         began = time.monotonic()
         dice = random.Random(f"{number} {kind} {at_start}")
         leader = self.cluster.wait_leader()
-        node = leader if dice.random() < 0.5 else dice.choice([n for n in self.cluster.ids() if n != leader])
+        node = leader if dice.random() < 0.5 else dice.choice([n for n in self.cluster.ids if n != leader])
         mark = self.cluster.log_size(node)
         load = Load(self.cluster, f"{os.getpid() % 65536:04x}{number:08x}{list(KINDS).index(kind):02x}{int(at_start):02x}{'0' * 6}", lanes=2, size=8)
         time.sleep(0.1)
@@ -142,7 +142,7 @@ class Run:
         return False
 
     def end(self):
-        self.cluster.kill_all()
+        self.cluster.kill()
 
 
 def plan(options, progress):

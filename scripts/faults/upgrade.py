@@ -11,7 +11,6 @@ import os
 import random
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -22,7 +21,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Dict, Iterator, List, Optional, Sequence, Tuple
 
-from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, free_ports, held_by, program, say, until
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+from cluster import free_ports
+from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, held_by, program, say, until
 from upgrade_packages import LEVEL_MIN, ROUND_S, Packages, missing_tool
 
 # The commit of the latest release, 0.2.0.
@@ -106,33 +108,29 @@ class Figures:
         return f"{self.acked} jobs acknowledged, 0 lost, longest gap {self.gap_s * 1000:.0f} ms"
 
 
-def with_token(token: Optional[str]) -> Optional[Dict[str, str]]:
-    """Returns the environment of a client or worker that presents this token."""
-    return {**os.environ, "RAFTQ_TOKEN": token} if token else None
+def with_token(token: Optional[str]) -> Dict[str, str]:
+    """Returns the variables of a client or worker that presents this token."""
+    return {"RAFTQ_TOKEN": token} if token else {}
 
 
 class Nodes(Cluster):
     """Three nodes, each of which runs the program that it was given last."""
 
     def __init__(self, older: str, newer: str, folder: Path) -> None:
-        super().__init__(older, NODES, folder, lambda node: folder / f"data{node}", FLAGS)
+        super().__init__(older, NODES, folder, [])
+        self.flags = FLAGS
         self.older, self.newer = older, newer
-        self.programs: Dict[int, str] = dict.fromkeys(self.ids(), older)
+        self.programs: Dict[int, str] = dict.fromkeys(self.ids, older)
 
-    def start(self, node: int, env: Optional[Dict[str, str]] = None) -> None:
-        peers = ",".join(f"{n}={addr}" for n, addr in self.addrs.items())
-        command = [self.programs[node], "node", "--id", str(node), "--listen", self.addrs[node], "--peers", peers]
-        command += ["--data", str(self.data(node)), "--tag", f"node{node}", *self.flags]
-        with open(self.log_path(node), "ab") as log:
-            self.running[node] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    def node_command(self, node: int) -> List[object]:
+        return [self.programs[node], *super().node_command(node)[1:], "--tag", f"node{node}"]
 
     def ask(
         self, client: str, *words: str, nodes: Optional[Sequence[int]] = None, token: Optional[str] = None
     ) -> subprocess.CompletedProcess[str]:
         """Runs a verb of one of the two programs: each must be a client of any node."""
-        addrs = ",".join(self.addrs[n] for n in nodes or self.ids())
-        command = [client, "--addrs", addrs, *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=READY_S + 30, env=with_token(token))
+        command = self.command(*words, at=[self.addr(node) for node in nodes or self.ids], binary=client)
+        return self.execute(command, with_token(token), timeout=READY_S + 30)
 
     def done(self, client: str, *words: str, nodes: Optional[Sequence[int]] = None, token: Optional[str] = None) -> str:
         """Does the same, and returns what it prints; it must succeed."""
@@ -143,8 +141,7 @@ class Nodes(Cluster):
 
     def last_words(self) -> str:
         """Returns the end of the log of each node that has ended by itself."""
-        ended = [node for node in self.ids() if self.has_ended(node)]
-        return "".join(f"\nnode {node} has ended: {self.log_since(node, 0)[-600:]}" for node in ended)
+        return "".join(f"\nnode {node} has ended: {self.log_since(node, 0)[-600:]}" for node in self.exited())
 
     def name(self, node: int) -> str:
         return "newer" if self.programs[node] == self.newer else "older"
@@ -156,10 +153,8 @@ class Nodes(Cluster):
 
     def start_worker(self, client: str, name: str, token: Optional[str]) -> subprocess.Popen[bytes]:
         """Starts a worker that gives back each payload of the queue `mail`."""
-        command = [client, "--addrs", ",".join(self.addrs.values()), "worker", "--queue", "mail", "--name", name]
-        with open(self.folder / f"worker-{name}.log", "ab") as log:
-            command += ["--tag", name, "--exec", "cat"]
-            return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=with_token(token))
+        words = ["worker", "--queue", "mail", "--name", name, "--tag", name, "--exec", "cat"]
+        return self.spawn(f"worker-{name}", self.command(*words, binary=client), with_token(token))
 
     def add_token(self, name: str, *options: str) -> Optional[str]:
         """Creates a token with the older client. Returns None if that version has no tokens."""
@@ -169,7 +164,7 @@ class Nodes(Cluster):
 
     def stop(self, node: int) -> None:
         """Ends a node as a service manager does."""
-        self.signal(node, signal.SIGTERM)
+        self.nodes[node].terminate()
         code = self.ended(node, READY_S)
         if code != 0:
             raise Lost(f"node {node}, told to stop, ends with {code}: {self.log_since(node, 0)[-600:]}")
@@ -188,7 +183,7 @@ class Witness:
 
     def _run(self) -> None:
         while not self.stopping.wait(0.05) and not self.fault:
-            for node in self.cluster.ids():
+            for node in self.cluster.ids:
                 try:
                     self._look(node)
                 except (OSError, KeyError):
@@ -275,7 +270,7 @@ class Load:
         """Submits more than the log keeps."""
         ids = [f"{random.getrandbits(128):032x}" for _ in range(jobs)]
         lines = [json.dumps({"queue": "kept", "id": job, "payload": job * (BULK_BYTES // 32)}) for job in ids]
-        answer = self.cluster.cli("submit", "--batch", "-", given="\n".join(lines))
+        answer = self.cluster.call("submit", "--batch", "-", input="\n".join(lines))
         with self.lock:
             self.ends.update(dict.fromkeys(answer.stdout.split(), End("pending")))
 
@@ -286,7 +281,7 @@ class Load:
         first, *others = ids = [f"{random.getrandbits(128):032x}" for _ in range(FAMILY_JOBS)]
         lines: List[Dict[str, Any]] = [{"id": first, "in": "300ms"}, *({"id": job, "after": [first]} for job in others)]
         given = "".join(json.dumps({**line, "in-batch": last, "command": ["echo", "x"]}) + "\n" for line in lines)
-        answer = cluster.cli("submit", "--atomic", "--batch", "-", given=given)
+        answer = cluster.call("submit", "--atomic", "--batch", "-", input=given)
         if answer.stdout.split() != ids:
             raise Lost(f"an atomic batch was not taken ({answer.returncode}): {answer.stderr[-400:]}")
         cluster.done(cluster.older, "batch", "close", last)
@@ -338,7 +333,7 @@ class Run:
         self.load: Optional[Load] = None
         self.witness: Optional[Witness] = None
         self.workers: Dict[str, subprocess.Popen[bytes]] = {}
-        self.packages = Packages(folder)
+        self.packages = Packages(self.cluster)
         self.replaced = 0
         self.seed = seed
         self.first_level = 1
@@ -346,8 +341,8 @@ class Run:
         self.revoked_token: Optional[str] = None
 
     def begin(self) -> None:
-        for node in self.cluster.ids():
-            self.cluster.start(node)
+        for node in self.cluster.ids:
+            self.cluster.start_node(node)
         self.cluster.wait_leader()
         if knows_levels(self.older):
             self.first_level = until("the older version's highest level", self.highest_level)
@@ -359,7 +354,7 @@ class Run:
             token = self.cluster.add_token(name, "--role", "worker", "--queue", "mail")
             self.workers[name] = self.cluster.start_worker(client, name, token)
         if runs_packages(self.older):
-            self.packages.start(",".join(self.cluster.addrs.values()))
+            self.packages.start()
             self.wait_for_tasks(1)
         self.load, self.witness = Load(self.cluster, self.seed, self.token), Witness(self.cluster)
 
@@ -448,7 +443,7 @@ class Run:
             self.load.bulk(BULK_JOBS * (1 + self.replaced // NODES))
         self.load.family()
         self.cluster.programs[node] = self.newer if newer else self.older
-        self.cluster.start(node)
+        self.cluster.start_node(node)
         self.replaced += 1
 
     def wait_served(self, node: int) -> None:
@@ -466,11 +461,11 @@ class Run:
     def hold(self) -> None:
         """Keeps the level where it is. That needs a leader of the newer program."""
         cluster = self.cluster
-        newer = [node for node in cluster.ids() if cluster.programs[node] == self.newer]
+        newer = [node for node in cluster.ids if cluster.programs[node] == self.newer]
         leader = int(cluster.done(self.newer, "cluster", "leader"))
         if leader not in newer:
             cluster.done(self.newer, "cluster", "transfer", "--to", str(newer[0]))
-        older = [node for node in cluster.ids() if node not in newer]
+        older = [node for node in cluster.ids if node not in newer]
         until(f"`cluster level` waits for {older} alone", lambda: (cluster.level() or {}).get("waits_for") == older)
         cluster.done(self.newer, "cluster", "level", "--hold")
 
@@ -503,7 +498,7 @@ class Run:
         cluster.settle(self.tend)
         self._check_ends()
         self._check_cron()
-        for node in cluster.ids():
+        for node in cluster.ids:
             missing = held_by(cluster, node, list(load.ends))
             if missing:
                 raise Lost(f"node {node} lacks {len(missing)} of {len(load.ends)} acknowledged jobs, {missing[0]} is one")
@@ -515,11 +510,7 @@ class Run:
         for thread in (self.load, self.witness):
             if thread:
                 thread.stopping.set()
-        for worker in self.workers.values():
-            worker.kill()
-            worker.wait()
-        self.packages.kill()
-        self.cluster.kill_all()
+        self.cluster.close()
         for thread in (self.load, self.witness):
             if thread:
                 thread.stop()
@@ -621,21 +612,21 @@ def kill_leader(run: Run, began: float, moment: Moment, is_frozen: bool) -> None
     """Kills the leader at the moment, starts it again, and tells the moment what the next leader found."""
     cluster = run.cluster
     leader = cluster.wait_leader()
-    others = [node for node in cluster.ids() if node != leader] if is_frozen else []
+    others = [node for node in cluster.ids if node != leader] if is_frozen else []
     time.sleep(max(0.0, began + moment.at_s - time.monotonic() - (FROZEN_S if is_frozen else 0)))
     for node in others:
-        cluster.signal(node, signal.SIGSTOP)
+        cluster.nodes[node].freeze()
     time.sleep(FROZEN_S if is_frozen else 0)
     cluster.kill(leader)
     killed_s = time.monotonic() - began
     for node in others:
-        cluster.signal(node, signal.SIGCONT)
-    cluster.wait_leader([node for node in cluster.ids() if node != leader])
+        cluster.nodes[node].thaw()
+    cluster.wait_leader([node for node in cluster.ids if node != leader])
     level = until("a leader that tells the level", cluster.level)["level"]
     how = ", when the others had stood still" if is_frozen else ""
     say(f"  leader {leader} killed after {killed_s:.2f} s{how}: the next one finds level {level}")
     moment.learn(level > run.first_level)
-    cluster.start(leader)
+    cluster.start_node(leader)
     run.wait_served(leader)
 
 
@@ -650,7 +641,7 @@ def check_refused(run: Run, node: int) -> str:
     peers = ",".join(f"{n}={addr}" for n, addr in enumerate(addrs, 1))
     command = [run.older, "node", "--id", str(node), "--listen", addrs[node - 1], "--peers", peers, "--data", str(copy)]
     try:
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=20)
+        ended = cluster.execute(command, timeout=20)
     except subprocess.TimeoutExpired:
         raise Lost("the older program runs on a directory of a higher level") from None
     after = hashes(copy)
@@ -794,7 +785,7 @@ def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> s
             else:
                 some, risen_s = raise_level(run, order, moment, is_frozen=turn % 2 == 1)
                 moment = moment or Moment(risen_s)
-            for node in run.cluster.ids():
+            for node in run.cluster.ids:
                 run.cluster.stop(node)
             refusal = check_refused(run, order[0])
         figures.append(some)

@@ -8,7 +8,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from disk_world import Lost
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
+
+from cluster import Cluster, Failure, Process
 
 RELEASE = Path(__file__).resolve().parents[2] / "tests/released/8e84b4f"
 
@@ -19,6 +21,8 @@ LEVEL_MIN = 7
 ROUND_S = 120
 
 PYTHON = os.environ.get("RAFTQ_PYTHON") or sys.executable
+# The programs run in another directory.
+PYTHON = os.path.abspath(shutil.which(PYTHON) or PYTHON)
 
 # With -c, Python imports the package instead of the raftq.py next to the program.
 PROGRAMS = {
@@ -44,25 +48,24 @@ def unpack(folder: Path) -> None:
 class Packages:
     """A worker and a submitter for each package. The submitters check their own results."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder.absolute()
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.processes: dict[str, Process] = {}
 
-    def start(self, addrs: str) -> None:
-        unpack(self.folder)
-        paths = {"PYTHONPATH": f"{self.folder}/python", "NODE_PATH": f"{self.folder}/node_modules"}
-        env = {**os.environ, **paths, "RAFTQ_ADDRS": addrs}
+    def start(self) -> None:
+        folder = self.cluster.folder
+        unpack(folder)
+        env = {"PYTHONPATH": f"{folder}/python", "NODE_PATH": f"{folder}/node_modules"}
         for language, program in PROGRAMS.items():
             for role in ("work", "submit"):
                 name = f"{language}-{role}"
-                with self._log(name).open("ab") as log:
-                    self.processes[name] = subprocess.Popen(
-                        [*program, role], env=env, stdin=subprocess.PIPE, stdout=log, stderr=log
-                    )
+                self.processes[name] = self.cluster.spawn(
+                    name, [*program, role], env, stdin=subprocess.PIPE
+                )
 
     def rounds(self) -> list[int]:
         """Returns how many rounds each submitter has completed."""
-        return [self._log(name).read_text().count("round passed\n") for name in self._submitters()]
+        return [self.cluster.log(name).count("round passed\n") for name in self._submitters()]
 
     def check(self) -> None:
         for name, process in self.processes.items():
@@ -77,17 +80,9 @@ class Packages:
                 raise self._failure(name)
             del self.processes[name]
 
-    def kill(self) -> None:
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
-
     def _submitters(self) -> list[str]:
         return [name for name in self.processes if name.endswith("-submit")]
 
-    def _log(self, name: str) -> Path:
-        return self.folder / f"{name}.log"
-
-    def _failure(self, name: str) -> Lost:
-        code, output = self.processes[name].returncode, self._log(name).read_text()
-        return Lost(f"{name} of 0.2.0 exited with {code}: {output[-1000:]}")
+    def _failure(self, name: str) -> Failure:
+        code, output = self.processes[name].returncode, self.cluster.log(name)
+        return Failure(f"{name} of 0.2.0 exited with {code}: {output[-1000:]}")
