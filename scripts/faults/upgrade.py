@@ -25,10 +25,10 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
 from cluster import free_ports
 from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, held_by, program, say, until
-from upgrade_packages import LEVEL_MIN, ROUND_S, Packages, missing_tool
+from upgrade_packages import ROUND_S, Packages, missing_tool, packages_for
 
-# The commit of the latest release, 0.2.0.
-RELEASED = "8e84b4f"
+# The commit of the latest release, 0.3.0.
+RELEASED = "4c6ec0e"
 
 NODES = 3
 ORDERS = list(itertools.permutations(range(1, NODES + 1)))
@@ -65,21 +65,20 @@ TOO_NEW = 9
 # The exit code of a client whose token is rejected.
 DENIED = 7
 
-# The exit code by which scripts/proof.sh recognizes a missing tool.
-MISSING_TOOL = 3
-
 HELP = """
 Three real nodes run the older program under load, and are replaced by the newer one, in each of the six orders, and
 then go back. Everything that was acknowledged must be there and must have ended as it should, and the digests of all
 nodes must be equal at all times. Then the newer program stays, and the level of the cluster rises; the leader is killed
 in the middle of that, at another moment in each run. In the end the older program must refuse the data directories, and
-leave them as they are.
+leave them as they are. If both programs have the same highest level, nothing can rise: --kills is ignored, and one run
+checks that the newer program works at that level.
 
 Clients and workers of both versions run throughout, with tokens if the older version has tokens. From 0.2.0 on, so do
-the Python and Node.js packages of 0.2.0, which need Node.js and msgpack (RAFTQ_PYTHON selects the interpreter).
+the Python and Node.js packages of the older release, which need Node.js and msgpack (RAFTQ_PYTHON selects the interpreter).
+Exit code 77: one of these is missing.
 
 The older binary is the one given with --old, or else the one in the environment variable RAFTQ_OLD_<COMMIT> (for example
-RAFTQ_OLD_8e84b4f). Without either, it is built from its commit.
+RAFTQ_OLD_4c6ec0e). Without either, it is built from its commit.
 """
 
 
@@ -353,8 +352,8 @@ class Run:
         for client, name in ((self.older, "older"), (self.newer, "newer")):
             token = self.cluster.add_token(name, "--role", "worker", "--queue", "mail")
             self.workers[name] = self.cluster.start_worker(client, name, token)
-        if runs_packages(self.older):
-            self.packages.start()
+        if commit := packages_for(level_max(self.older)):
+            self.packages.start(commit)
             self.wait_for_tasks(1)
         self.load, self.witness = Load(self.cluster, self.seed, self.token), Witness(self.cluster)
 
@@ -383,7 +382,7 @@ class Run:
         return token
 
     def check_clients(self) -> None:
-        """Checks clients and workers of both versions against a cluster whose level has risen."""
+        """Checks clients and workers of both versions against a cluster that has the newer program's level."""
         cluster = self.cluster
         # The current round may have started below the new level.
         self.wait_for_tasks(2)
@@ -549,16 +548,28 @@ class Run:
             raise Lost(f"a cron had {slots} slots, fired {cron['fired']} times, and made {jobs} jobs")
 
 
-def there_and_back(run: Run, order: Sequence[int], levels: bool) -> Figures:
+def there_and_back(run: Run, order: Sequence[int], can_rise: bool) -> Figures:
     """Replaces all nodes by the newer program and, before the level rises, by the older one again."""
     run.begin()
     for node in order[:-1]:
         run.replace(node, newer=True)
-    if levels:
+    if can_rise:
         run.hold()
     run.replace(order[-1], newer=True)
     for node in order:
         run.replace(node, newer=False)
+    return run.finish()
+
+
+def keep_level(run: Run, order: Sequence[int]) -> Figures:
+    """Replaces all nodes by a newer program that adds no level."""
+    run.begin()
+    for node in order:
+        run.replace(node, newer=True)
+    run.check_clients()
+    level = until("a leader that tells the level", run.cluster.level)
+    if not level["level"] == level["level_max"] == run.first_level:
+        raise Lost(f"both programs have level {run.first_level}, and cluster level says {level}")
     return run.finish()
 
 
@@ -673,10 +684,10 @@ def knows_levels(raftq: str) -> bool:
     return has_subcommand(raftq, "cluster", "level")
 
 
-def runs_packages(raftq: str) -> bool:
-    """Returns whether a binary supports the task packages. Releases before 0.2.0 do not print their level."""
+def level_max(raftq: str) -> int:
+    """Returns a binary's highest level, or 0 for the releases before 0.2.0, which do not print it."""
     level = re.search(r"highest level (\d+)", subprocess.check_output([raftq, "--version"], text=True))
-    return level is not None and int(level[1]) >= LEVEL_MIN
+    return int(level[1]) if level else 0
 
 
 def released(commit: str, profile: str = "release") -> str:
@@ -765,18 +776,26 @@ def cluster_of(older: str, newer: str, folder: Path, seed: str) -> Iterator[Run]
 
 def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> str:
     """Plays all runs, and returns what they came to."""
-    levels = knows_levels(newer)
+    is_same_level = level_max(older) == level_max(newer) > 0
+    can_rise = knows_levels(newer) and not is_same_level
     figures: List[Figures] = []
     for turn in range(options.orders):
         order = ORDERS[turn % len(ORDERS)]
         say(f"there and back, nodes {order}")
         with cluster_of(older, newer, folder, f"{options.seed}-order{turn}") as run:
-            figures.append(there_and_back(run, order, levels))
+            figures.append(there_and_back(run, order, can_rise))
         say(f"  {figures[-1]}")
     gap_s = max((some.gap_s for some in figures), default=0.0)
+    ending = f"{options.kills} leaders killed at the raise" if can_rise else "the newer program knows no levels"
+    if is_same_level:
+        say(f"the level stays, nodes {ORDERS[-1]}")
+        with cluster_of(older, newer, folder, f"{options.seed}-same") as run:
+            figures.append(keep_level(run, ORDERS[-1]))
+        say(f"  {figures[-1]}")
+        ending = f"no raise, because both programs have level {run.first_level}"
     moment: Optional[Moment] = None
     # The first two kill nobody: one holds the level, and the next one shows when it rises.
-    for turn in range(options.kills + 2 if levels else 0):
+    for turn in range(options.kills + 2 if can_rise else 0):
         order = ORDERS[turn % len(ORDERS)]
         say(f"the level rises, nodes {order}")
         with cluster_of(older, newer, folder, f"{options.seed}-level{turn}") as run:
@@ -792,8 +811,7 @@ def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> s
         say(f"  {some}; then the older program ends with {refusal}")
     return (
         f"upgrade: {options.orders} times there and back, {sum(some.replaced for some in figures)} nodes replaced, "
-        f"{sum(some.acked for some in figures)} jobs acknowledged, 0 lost, longest gap {gap_s * 1000:.0f} ms; "
-        + (f"{options.kills} leaders killed at the raise" if levels else "the newer program knows no levels")
+        f"{sum(some.acked for some in figures)} jobs acknowledged, 0 lost, longest gap {gap_s * 1000:.0f} ms; {ending}"
     )
 
 
@@ -803,8 +821,8 @@ def main() -> None:
     given = options.old or os.environ.get(f"RAFTQ_OLD_{options.commit}")
     older = raftq_at(given) if given else released(options.commit)
     newer = raftq_at(options.new or program())
-    if runs_packages(older) and (tool := missing_tool()):
-        die(MISSING_TOOL, f"upgrade.py: CANNOT RUN: the released packages need {tool}")
+    if packages_for(level_max(older)) and (tool := missing_tool()):
+        die(CANNOT_RUN, f"upgrade.py: CANNOT RUN: the released packages need {tool}")
     folder = Path(tempfile.mkdtemp(prefix="raftq-upgrade-", dir=options.dir))
     try:
         came_to = play(options, older, newer, folder)

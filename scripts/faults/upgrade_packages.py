@@ -1,4 +1,4 @@
-"""Runs tasks with the Python and Node.js packages of 0.2.0 during a rolling upgrade."""
+"""Runs tasks with the Python and Node.js packages of a release during a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
 from cluster import Cluster, Failure, Process
 
-RELEASE = Path(__file__).resolve().parents[2] / "tests/released/8e84b4f"
+RELEASES = Path(__file__).resolve().parents[2] / "tests/released"
 
-# The cluster level that the packages need.
-LEVEL_MIN = 7
+# The releases that have packages, by their highest cluster level.
+COMMITS = {7: "8e84b4f", 8: "4c6ec0e"}
 
 # Longer than the programs wait for a result.
 ROUND_S = 120
@@ -24,11 +24,10 @@ PYTHON = os.environ.get("RAFTQ_PYTHON") or sys.executable
 # The programs run in another directory.
 PYTHON = os.path.abspath(shutil.which(PYTHON) or PYTHON)
 
-# With -c, Python imports the package instead of the raftq.py next to the program.
-PROGRAMS = {
-    "python": [PYTHON, "-c", (RELEASE / "tasks.py").read_text()],
-    "nodejs": ["node", str(RELEASE / "tasks.cjs")],
-}
+
+def packages_for(level: int) -> str | None:
+    """Returns the latest release with packages whose highest level is at most `level`."""
+    return COMMITS.get(min(level, max(COMMITS)))
 
 
 def missing_tool() -> str | None:
@@ -40,9 +39,9 @@ def missing_tool() -> str | None:
     return None
 
 
-def unpack(folder: Path) -> None:
+def unpack(commit: str, folder: Path) -> None:
     """Creates `python/raftq` and `node_modules/raftq` in a directory."""
-    subprocess.run(["tar", "xzf", RELEASE / "packages.tar.gz", "-C", folder], check=True)
+    subprocess.run(["tar", "xzf", RELEASES / commit / "packages.tar.gz", "-C", folder], check=True)
 
 
 class Packages:
@@ -52,11 +51,16 @@ class Packages:
         self.cluster = cluster
         self.processes: dict[str, Process] = {}
 
-    def start(self) -> None:
+    def start(self, commit: str) -> None:
         folder = self.cluster.folder
-        unpack(folder)
+        unpack(commit, folder)
+        # With -c, Python imports the package instead of the raftq.py next to the program.
+        programs = {
+            "python": [PYTHON, "-c", (RELEASES / commit / "tasks.py").read_text()],
+            "nodejs": ["node", str(RELEASES / commit / "tasks.cjs")],
+        }
         env = {"PYTHONPATH": f"{folder}/python", "NODE_PATH": f"{folder}/node_modules"}
-        for language, program in PROGRAMS.items():
+        for language, program in programs.items():
             for role in ("work", "submit"):
                 name = f"{language}-{role}"
                 self.processes[name] = self.cluster.spawn(
@@ -85,4 +89,4 @@ class Packages:
 
     def _failure(self, name: str) -> Failure:
         code, output = self.processes[name].returncode, self.cluster.log(name)
-        return Failure(f"{name} of 0.2.0 exited with {code}: {output[-1000:]}")
+        return Failure(f"the released package's {name} exited with {code}: {output[-1000:]}")
