@@ -415,6 +415,6 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
     },
     "app": {"raftq": raftq_app_rates, "before": raftq_app_rates, "dramatiq": dramatiq_rates},
     "node": {"raftq": raftq_node_rates, "before": raftq_node_rates, "bullmq": bullmq_rates},
-    "steps": {"raftq": raftq_step_rates, "dbos": dbos_rates},  # Release 0.2.0 has no steps.
+    "steps": {"raftq": raftq_step_rates, "before": raftq_step_rates, "dbos": dbos_rates},
     "idle": {"raftq": idle_cpu, "before": idle_cpu},
 }

@@ -119,7 +119,6 @@ class Selection(unittest.TestCase):
         with mock.patch("sys.argv", ["compare.sh"]), mock.patch.dict("os.environ", RAFTQ=""):
             plan = compare.parse().plan
         self.assertEqual(list(plan), [*compare.PATHS, *compare.CELLS])
-        self.assertEqual(plan.pop("steps"), ["raftq", "dbos"])
         for systems in plan.values():
             self.assertEqual(systems[:2], ["before", "raftq"])
 
