@@ -34,6 +34,8 @@ delete process.env.FORCE_COLOR;
 process.env.XDG_CONFIG_HOME = join(directory, 'config');
 // An app without addresses fails, instead of contacting the default address.
 process.env.RAFTQ_ADDRS = '';
+// If a test removes RAFTQ_ADDRS, a client fails instead of searching for `.cluster`.
+process.env.CLUSTER_DIR = directory;
 
 const children = new Set<ChildProcess>();
 process.on('exit', () => {
