@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the Rust library against the latest release. docs/contributing.md has the rules.
+"""Checks the Rust library against each release since 0.2.0. docs/contributing.md has the rules.
 
 Exit codes: 0 compatible, 1 a rule is violated, 2 the check could not run.
 """
@@ -15,13 +15,13 @@ import sys
 from dataclasses import asdict
 from pathlib import Path
 
+from releases import RELEASES
 from rules import violations
 from signatures import Json, UnknownFormat
 from surface import Item, read_items
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
-RELEASE = ROOT / "tests/released/8e84b4f"
 FEATURES = ("default", "client")
 
 
@@ -60,15 +60,17 @@ def check() -> bool:
     """Prints each violation once, and returns whether there are none."""
     reported: set[str] = set()
     for feature in FEATURES:
-        with gzip.open(baseline_path(RELEASE, feature)) as file:
-            released = [Item(**json.loads(line)) for line in file]
-        current = read_items(document(feature), released)
-        found = violations(released, current, exceptions("extensible"), exceptions("restored"))
-        print(f"feature {feature}: {len(released)} released items, {len(found)} violations")
-        for message in found:
-            if message not in reported:
-                print(f"  {message}")
-        reported.update(found)
+        crate = document(feature)
+        for release, folder in RELEASES.items():
+            with gzip.open(baseline_path(folder, feature)) as file:
+                released = [Item(**json.loads(line)) for line in file]
+            current = read_items(crate, released)
+            found = violations(released, current, exceptions("extensible"), exceptions("restored"))
+            print(f"feature {feature}: {len(released)} items of {release}, {len(found)} violations")
+            for message in found:
+                if message not in reported:
+                    print(f"  {message}")
+            reported.update(found)
     if reported:
         print('See "Compatibility" in docs/contributing.md.')
     return not reported
