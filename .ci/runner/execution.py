@@ -21,7 +21,7 @@ LIGHT_PARTS_MAX = 2
 # A part that takes this many times its usual duration, and at least half an hour, has hung.
 SLOWDOWN_MAX = 8
 TIMEOUT_MIN_S = 1800
-# How long a part has to clean up after SIGTERM.
+# How long a part has to clean up after it is stopped.
 CLEANUP_S = 30
 POLL_S = 0.05
 FAILURE_LINES = 200
@@ -45,7 +45,9 @@ class _Running:
     def stop(self, outcome: str) -> None:
         if not self.stopped_as:
             self.stopped_as, self.deadline = outcome, time.monotonic() + CLEANUP_S
-            self.send(signal.SIGTERM)
+            # Every check cleans up after Ctrl-C, but Python does not after SIGTERM.
+            self.send(signal.SIGINT)
+            self.send(signal.SIGCONT)
 
 
 class Execution:
@@ -64,7 +66,7 @@ class Execution:
         if self.is_interrupted:
             return
         if broken := [name for name in part.after if self.finished[name].outcome != PASSED]:
-            return self.skip(part, f"it needs {', '.join(broken)}")
+            return self.omit(part, SKIPPED, f"it needs {', '.join(broken)}")
         state, log = self._directory / "state" / part.name, self._directory / "logs" / part.name
         if not resumes and state.exists():
             shutil.rmtree(state)
@@ -86,9 +88,18 @@ class Execution:
         now, timeout = time.monotonic(), max(TIMEOUT_MIN_S, SLOWDOWN_MAX * 60 * part.minutes)
         self._running.append(_Running(part, process, log, now, now + timeout))
 
-    def skip(self, part: Part, reason: str) -> None:
-        self.finished[part.name] = self._record(SKIPPED, reason)
-        print(f"== {part.name}: skipped, because {reason}", flush=True)
+    def omit(self, part: Part, outcome: str, reason: str) -> None:
+        self.finished[part.name] = self._record(outcome, reason)
+        print(f"== {part.name}: {outcome}, because {reason}", flush=True)
+
+    def abandon(self) -> None:
+        """Stops the running parts after an error in the runner, such as a closed stdout."""
+        for running in self._running:
+            running.stop(INTERRUPTED)
+        for running in self._running:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                running.process.wait(max(0, running.deadline - time.monotonic()))
+            self._end_group(running)
 
     def wait(self) -> None:
         while self._running:
@@ -119,7 +130,9 @@ class Execution:
 
     @staticmethod
     def _end_group(running: _Running) -> None:
-        """Waits for the rest of a stopped part, which may still be cleaning up, and kills it."""
+        """Ends the part's remaining processes. Those of a stopped part get time to clean up."""
+        # The background jobs of a script ignore SIGINT.
+        running.send(signal.SIGTERM)
         with contextlib.suppress(ProcessLookupError):
             while running.stopped_as and time.monotonic() < running.deadline:
                 os.killpg(running.process.pid, 0)
@@ -136,7 +149,12 @@ class Execution:
             peak_mib=peak_mib,
         )
         self.finished[part.name] = record
-        self._records.put(part.name, record)
+        if Source.read(Path.cwd()).digest != self._source.digest:
+            # It is unknown which source the part has checked, so no later run may rely on it.
+            print(f"== {part.name}: the source has changed, so this result is not recorded")
+            self._records.remove(part.name)
+        else:
+            self._records.put(part.name, record)
         # A CI job keeps only what is printed.
         if os.environ.get("CI") and lines:
             print("\n".join(lines))

@@ -11,8 +11,10 @@ an interruption.
 from __future__ import annotations
 
 import argparse
+import fcntl
 import os
 import signal
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -22,7 +24,7 @@ import table
 import tools
 from execution import Execution
 from records import FAILED, INTERRUPTED, PASSED, SKIPPED, Record, Records, Source
-from table import Part, Table
+from table import Part, Table, UsageError
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = {"gate": ".ci/run", "long": ".ci/long"}
@@ -74,13 +76,28 @@ def run(checks: Table, parts: list[Part], execution: Execution, earlier: dict[st
         execution.is_interrupted = True
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, interrupt)
-    for part in parts:
-        if lacks := [missing[tool.name] for tool in checks.tools_of(part) if tool.name in missing]:
-            execution.skip(part, f"it needs {', '.join(lacks)}")
-        else:
-            execution.start(part, resumes=outcomes.get(part.name) == INTERRUPTED)
-    execution.wait()
+        is_nohup = number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN
+        if not is_nohup:
+            signal.signal(number, interrupt)
+    try:
+        for part in parts:
+            if lacks := [tool for tool in checks.tools_of(part) if tool in missing]:
+                outcome = FAILED if all(map(tools.is_installable, lacks)) else SKIPPED
+                names = ", ".join(map(tools.describe_missing, lacks))
+                execution.omit(part, outcome, f"it needs {names}")
+            else:
+                execution.start(part, resumes=outcomes.get(part.name) == INTERRUPTED)
+        execution.wait()
+    finally:
+        execution.abandon()
+
+
+def lock(directory: Path) -> None:
+    """Keeps other runs out of the directory until this process exits."""
+    try:
+        fcntl.flock(os.open(directory, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise UsageError(f"another run is using {directory}: wait for it, or stop it") from None
 
 
 def report(tier: str, parts: list[Part], now: dict[str, Record], earlier: dict[str, Record]) -> int:
@@ -121,11 +138,16 @@ def main(tier: str, words: list[str]) -> int:
     records = Records(target / "ci/records")
     if arguments.publish:
         if arguments.names:
-            raise table.TableError("--publish takes no parts: it publishes every recorded pass")
+            raise UsageError("--publish takes no parts: it publishes every recorded pass")
         print(f"published: {', '.join(results.publish(ROOT, parts, records)) or 'nothing new'}")
         return 0
 
-    source = Source.read(ROOT)
+    lock(target / "ci")
+    set_environment(target)
+    try:
+        source = Source.read(ROOT)
+    except (subprocess.CalledProcessError, FileNotFoundError):
+        raise UsageError("the checks need git, and a checkout that you own") from None
     earlier = {}
     if not arguments.fresh and not os.environ.get("CI"):
         found = {part.name: records.get(part.name) for part in parts}
@@ -134,7 +156,6 @@ def main(tier: str, words: list[str]) -> int:
         }
     if tier == "long":
         parts = results.oldest_first(parts, results.read(ROOT))
-    set_environment(target)
     execution, started = Execution(source, records, target / "ci"), time.monotonic()
     run(checks, parts, execution, earlier)
     print(f"\nThe run took {(time.monotonic() - started) / 60:.1f} minutes.")
@@ -144,7 +165,7 @@ def main(tier: str, words: list[str]) -> int:
 if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1], sys.argv[2:]))
-    except table.TableError as error:
+    except UsageError as error:
         print(error, file=sys.stderr)
         sys.exit(2)
     except KeyboardInterrupt:

@@ -78,3 +78,6 @@ class Records:
         draft = self._directory / f"{name}.draft"
         draft.write_text(json.dumps(dataclasses.asdict(record), indent=2) + "\n")
         draft.replace(self._directory / f"{name}.json")
+
+    def remove(self, name: str) -> None:
+        (self._directory / f"{name}.json").unlink(missing_ok=True)

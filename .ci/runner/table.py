@@ -13,8 +13,8 @@ TIERS = ("setup", "gate", "long")
 LOADS = ("heavy", "light", "idle")
 
 
-class TableError(Exception):
-    """The table is invalid, or does not have a requested part."""
+class UsageError(Exception):
+    """The runner cannot start, for example because the table lacks a requested part."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -48,8 +48,11 @@ class Table:
         """Returns the named parts of a tier, or all of them, in the order of the table."""
         known = [name for name, part in self.parts.items() if part.tier == tier]
         for name in names:
+            if name in self.parts and name not in known:
+                other = self.parts[name].tier
+                raise UsageError(f"part `{name}` is in the tier `{other}`, not in `{tier}`")
             if name not in known:
-                raise TableError(f"unknown part `{name}`: expected one of {', '.join(known)}")
+                raise UsageError(f"unknown part `{name}`: expected one of {', '.join(known)}")
         return [self.parts[name] for name in known if not names or name in names]
 
     def with_setup(self, parts: list[Part]) -> list[Part]:
@@ -73,10 +76,10 @@ def load(path: Path) -> Table:
             {name: Part(name, **fields) for name, fields in data["parts"].items()},
         )
     except (tomllib.TOMLDecodeError, KeyError, TypeError) as error:
-        raise TableError(f"{path} is invalid: {error}") from error
+        raise UsageError(f"{path} is invalid: {error}") from error
     for part in table.parts.values():
         if fault := _fault(table, part):
-            raise TableError(f"{path} is invalid: part `{part.name}` {fault}")
+            raise UsageError(f"{path} is invalid: part `{part.name}` {fault}")
     return table
 
 

@@ -16,6 +16,7 @@ import table
 
 ROOT = Path(__file__).resolve().parents[2]
 PATIENCE_S = 60
+TOOLS = '[tools]\nno-such-tool = {}\nbroken-tool = { install = "false" }\n'
 
 
 def part(name, run, tier="gate", **fields):
@@ -29,7 +30,7 @@ class Runner(unittest.TestCase):
         shutil.copytree(ROOT / ".ci", self.root / ".ci")
         (self.root / "tests").mkdir()
         for name, text in {
-            ".ci/checks.toml": "[tools]\nno-such-tool = {}\n" + "".join(parts),
+            ".ci/checks.toml": TOOLS + "".join(parts),
             ".gitignore": "target\n__pycache__\n",
             "Cargo.toml": 'version = "9.9.9"\n',
             results.RESULTS: "{}\n",
@@ -75,7 +76,8 @@ class Runner(unittest.TestCase):
         listed = subprocess.check_output([self.root / ".ci/run", "--list"], env=self.env, text=True)
         self.assertEqual(listed, "a\nb\n")
         self.assertEqual(self.run_ci("run b"), (0, ".ci/run: 1 passed", ["b"]))
-        self.assertEqual(self.run_ci("run a c"), (2, "unknown part `c`: expected one of a, b", []))
+        self.assertEqual(self.run_ci("run a x"), (2, "unknown part `x`: expected one of a, b", []))
+        self.assertIn("in the tier `long`", self.run_ci("run c")[1])
 
     def test_failure_is_named_and_repeated(self):
         self.repository(part("a", "false | cat"), part("b", ":"))
@@ -95,6 +97,30 @@ class Runner(unittest.TestCase):
         line = ".ci/long: 0 passed; failed: build; skipped: a"
         self.assertEqual(self.run_ci("long"), (1, line, ["build"]))
 
+    def test_failed_installation_is_a_failure(self):
+        self.repository(part("a", ":", "long", tools=["broken-tool"]))
+        self.assertEqual(self.run_ci("long"), (1, ".ci/long: 0 passed; failed: a", []))
+
+    def test_pass_on_changing_source_is_not_reused(self):
+        self.repository(part("a", "touch edited"), part("b", "test -e edited"))
+        self.assertEqual(self.run_ci("run")[0], 0)
+        (self.root / "edited").unlink()
+        self.assertEqual(self.run_ci("run b"), (1, ".ci/run: 0 passed; failed: b", ["b"]))
+
+    def test_runs_exclude_each_other_and_a_closed_stdout_stops_the_parts(self):
+        waits = """trap 'touch target/cleaned' EXIT
+            sh -c 'touch target/started; exec sleep 600' & wait"""
+        ends = "until [ -e target/go ]; do sleep 0.01; done"
+        self.repository(part("a", waits, load="idle"), part("b", f"touch target/b; {ends}"))
+        process = self.start("run")
+        self.wait_for("target/started")
+        self.wait_for("target/b")
+        self.assertIn("another run is using", self.run_ci("run")[1])
+        process.stdout.close()
+        (self.root / "target/go").touch()
+        self.assertNotEqual(process.wait(PATIENCE_S), 0)
+        self.assertTrue((self.root / "target/cleaned").exists())
+
     def test_part_without_its_totals_fails(self):
         self.repository(part("a", "echo 0 tests", totals="^[1-9] tests"))
         self.assertEqual(self.run_ci("run")[:2], (1, ".ci/run: 0 passed; failed: a"))
@@ -113,7 +139,7 @@ class Runner(unittest.TestCase):
     def test_interrupted_run_resumes(self):
         # The part exits with 0 when it is stopped, which must not count as a pass.
         waits = """[ ! -e "$STATE/half" ] || exit 0
-            trap 'touch target/cleaned; exit 0' TERM
+            trap 'touch target/cleaned; exit 0' INT
             sh -c 'touch "$STATE/half"; exec sleep 600' & wait"""
         for program, tier in (("run", "gate"), ("long", "long")):
             self.repository(part("a", ":", tier), part("b", waits, tier), part("c", ":", tier))
@@ -171,10 +197,10 @@ class RealTable(unittest.TestCase):
         texts = {name: (ROOT / name).read_text(errors="replace") for name in names}
         scripts = [name for name, text in texts.items() if re.match("#!|(?s:.*)__main__", text)]
         self.assertGreater(len(scripts), 15)
+        # A script may also be a helper of one that the table names.
         callers = "\n".join(texts[name] for name in scripts if name in commands)
-        unused = [
-            it for it in scripts if it not in commands and f'"{Path(it).name}"' not in callers
-        ]
+        helpers = [it for it in scripts if re.search(rf'["/]{re.escape(Path(it).name)}"', callers)]
+        unused = [it for it in scripts if it not in commands and it not in helpers]
         self.assertEqual(unused, [])
 
 

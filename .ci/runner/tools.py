@@ -11,11 +11,11 @@ from table import Tool
 APT = ["apt-get", "-qq", "-o", "Acquire::Retries=3", "-o", "DPkg::Lock::Timeout=300"]
 
 
-def install(tools: list[Tool]) -> dict[str, str]:
-    """Installs the missing tools. Returns those that are still missing, each with a remedy."""
+def install(tools: list[Tool]) -> list[Tool]:
+    """Installs the missing tools, and returns those that are still missing."""
     missing = [tool for tool in tools if not _is_present(tool)]
     packages = sorted({tool.debian for tool in missing if tool.debian})
-    if packages and os.geteuid() == 0 and shutil.which("apt-get"):
+    if packages and _can_use_apt():
         print(f"installing {' '.join(packages)}", flush=True)
         subprocess.run([*APT, "update"], check=False)
         subprocess.run(
@@ -28,16 +28,27 @@ def install(tools: list[Tool]) -> dict[str, str]:
         if tool.install:
             print(f"installing {tool.name}", flush=True)
             subprocess.run(["bash", "-euo", "pipefail", "-c", tool.install], check=False)
-    return {tool.name: _describe(tool) for tool in missing if not _is_present(tool)}
+    return [tool for tool in missing if not _is_present(tool)]
+
+
+def is_installable(tool: Tool) -> bool:
+    """Returns whether `install` tries to install the tool on this machine."""
+    return bool(tool.install or (tool.debian and _can_use_apt()))
+
+
+def describe_missing(tool: Tool) -> str:
+    if is_installable(tool):
+        return f"{tool.name} (its installation failed)"
+    if tool.debian:
+        return f"{tool.name} (install Debian's {tool.debian}, or its equivalent)"
+    return tool.name
+
+
+def _can_use_apt() -> bool:
+    return os.geteuid() == 0 and shutil.which("apt-get") is not None
 
 
 def _is_present(tool: Tool) -> bool:
     if not tool.test:
         return shutil.which(tool.name) is not None
     return subprocess.run(["bash", "-c", tool.test], capture_output=True).returncode == 0
-
-
-def _describe(tool: Tool) -> str:
-    if tool.debian:
-        return f"{tool.name} (install Debian's {tool.debian}, or its equivalent)"
-    return f"{tool.name} (its installation failed)" if tool.install else tool.name

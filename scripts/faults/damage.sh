@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Damages a minority of a live cluster under load again and again, and lets it heal:
-# damage.sh [COUNT], for 3 and 5 nodes in turn. It goes on where it stopped: what has run is in $STATE.
+# damage.sh [COUNT], COUNT times in all, for 3 and 5 nodes in turn. It goes on where it stopped: what has run is in $STATE.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 count=${1:-5}
@@ -9,7 +9,7 @@ slice=${SLICE:-10}
 mkdir -p "$(dirname "$state")"
 # cycles done, of them with 5 nodes, jobs acknowledged
 read -r ran five jobs < <(cat "$state" 2>/dev/null || echo 0 0 0)
-target=$((ran + count))
+target=$count
 while ((ran < target)); do
   cycles=$((target - ran < slice ? target - ran : slice))
   nodes=$(((ran / slice) % 2 == 0 ? 3 : 5))

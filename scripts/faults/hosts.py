@@ -21,6 +21,7 @@ from datetime import datetime, timezone
 from pathlib import Path
 
 from hosts_world import MIB, Cluster, Violation, require, system, until
+from upgrade import released as build_release
 
 DAY = 86_400
 YEAR = 365 * DAY
@@ -129,10 +130,7 @@ def bad_boot(binary: str) -> None:
 
 def already_ahead(binary: str) -> None:
     """A cluster of 0.2.0 is left a year ahead. Both its upgrade and its backup must recover."""
-    released = os.environ.get("RAFTQ_OLD_8e84b4f")  # noqa: SIM112
-    if not released:
-        print("  skipped: RAFTQ_OLD_8e84b4f does not name the binary of 0.2.0")
-        return
+    released = os.environ.get("RAFTQ_OLD_8e84b4f") or build_release("8e84b4f")  # noqa: SIM112
     with Cluster(released, nodes=1) as cluster:
         cluster.shift_clocks([1], YEAR)
         cluster.start_nodes()

@@ -32,6 +32,12 @@ fn variables_in(directory: &str) -> BTreeSet<String> {
 }
 
 #[test]
+fn cargo_uses_the_runner() {
+    let directory = std::env::var("CLUSTER_DIR").unwrap_or_default();
+    assert!(directory.ends_with("/no-cluster"), "start the tests through .cargo/test-runner");
+}
+
+#[test]
 fn tests_keep_only_their_own_variables() {
     // These are in `src/`, but only tests and seeded bugs read them.
     let is_for_tests = |name: &&str| {

@@ -24,7 +24,7 @@ _open_clusters: list[Cluster] = []
 def missing(tool: str) -> Exception:
     """Returns the exception that skips a test, or that fails it in the gate."""
     if os.environ.get("RAFTQ_REQUIRE_TOOLS"):
-        return AssertionError(f"{tool} is missing: run .ci/install")
+        return AssertionError(f"{tool} is missing: .ci/run installs it")
     return unittest.SkipTest(f"{tool} is missing")
 
 
