@@ -6,6 +6,7 @@ import unittest
 from pathlib import Path
 
 import raftq
+import support  # noqa: F401 (hides the developer's cluster)
 
 CASES = Path(__file__).parents[3] / "tests/support/redaction.txt"
 SECRET = "hunter2"
