@@ -24,6 +24,8 @@ pub mod scheduler;
 pub mod snapshot;
 #[cfg(test)]
 pub(crate) mod step_counter;
+#[cfg(test)]
+mod tests;
 pub mod tokens;
 
 pub use crate::compat::queue::*;

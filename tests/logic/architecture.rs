@@ -57,6 +57,9 @@ const ASYNC: [&str; 7] = ["tasks", "net", "worker", "client", "transport", "node
 /// The modules whose central type is implemented in several files, which import each other.
 const MAY_HAVE_CYCLES: [&str; 4] = ["raft", "queue", "replica", "sim"];
 
+/// The state machine's tests. They may import from any layer, and use clocks and random sources.
+const QUEUE_TESTS: &str = "queue/tests";
+
 const FILES_PER_FOLDER_MAX: usize = 25;
 
 const UNFINISHED: [&str; 8] =
@@ -72,6 +75,10 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    fn is_queue_test(&self) -> bool {
+        self.path.starts_with(QUEUE_TESTS)
+    }
+
     /// Returns the lines without comments, each with its location. A `//` in a string also ends a line.
     fn code(&self) -> impl Iterator<Item = (String, &str)> {
         self.text.lines().zip(1..).map(|(line, number)| {
@@ -120,9 +127,9 @@ pub(crate) fn assert_none(violations: Vec<String>, rule: &str) {
 }
 
 /// Returns the lines that contain one of `words` in the files that `is_checked` selects.
-fn uses_of(words: &[&str], is_checked: impl Fn(&str) -> bool) -> Vec<String> {
+fn uses_of(words: &[&str], is_checked: impl Fn(&Source) -> bool) -> Vec<String> {
     let sources = sources();
-    let lines = sources.iter().filter(|source| is_checked(&source.module)).flat_map(Source::code);
+    let lines = sources.iter().filter(|source| is_checked(source)).flat_map(Source::code);
     let uses = lines.filter(|(_, line)| words.iter().any(|word| line.contains(word)));
     uses.map(|(location, line)| format!("{location}: {}", line.trim())).collect()
 }
@@ -130,7 +137,9 @@ fn uses_of(words: &[&str], is_checked: impl Fn(&str) -> bool) -> Vec<String> {
 #[test]
 fn imports_go_down_only() {
     let mut violations = Vec::new();
-    for source in sources().iter().filter(|source| source.module != "lib") {
+    for source in
+        sources().iter().filter(|source| source.module != "lib" && !source.is_queue_test())
+    {
         let own = layer(&source.module).unwrap_or_else(|| panic!("{} has no layer", source.module));
         let lines = source.code().filter(|(_, line)| !line.starts_with("pub use crate::compat::"));
         for (location, line) in lines {
@@ -182,29 +191,41 @@ fn files_do_not_import_each_other_in_circles() {
 
 #[test]
 fn deterministic_modules_use_no_clock_io_or_randomness() {
-    let uses = uses_of(&NONDETERMINISTIC, |module| DETERMINISTIC.contains(&module));
+    let uses = uses_of(&NONDETERMINISTIC, |it| {
+        DETERMINISTIC.contains(&&*it.module) && !it.is_queue_test()
+    });
     assert_none(uses, "the simulator must be able to repeat a history");
+}
+
+#[test]
+fn queue_tests_are_not_part_of_the_product() {
+    let parent = sources().into_iter().find(|it| it.path == Path::new("queue/mod.rs")).unwrap();
+    assert!(
+        parent.text.contains("\n#[cfg(test)]\nmod tests;\n"),
+        "{QUEUE_TESTS} is exempt from rules"
+    );
 }
 
 #[test]
 fn async_std_stays_in_few_modules() {
     assert_none(
-        uses_of(&["async_std"], |module| !ASYNC.contains(&module)),
+        uses_of(&["async_std"], |it| !ASYNC.contains(&&*it.module)),
         "async-std is used here",
     );
 }
 
 #[test]
 fn only_the_tasks_module_spawns_on_async_std() {
-    let mut uses = uses_of(&["task::"], |module| module != "tasks");
+    let mut uses = uses_of(&["task::"], |it| it.module != "tasks");
     uses.retain(|line| line.split("task::").skip(1).any(|rest| rest.contains("spawn")));
     assert_none(uses, "use `crate::tasks`, or async-std is compiled again for this task");
 }
 
 #[test]
 fn threads_of_a_node_do_not_yield_the_core() {
-    let uses =
-        uses_of(&["thread::yield_now", "sched_yield"], |it| ["node", "storage"].contains(&it));
+    let uses = uses_of(&["thread::yield_now", "sched_yield"], |it| {
+        ["node", "storage"].contains(&&*it.module)
+    });
     assert_none(uses, "on a busy host, each yield costs a time slice, and the node falls behind");
 }
 

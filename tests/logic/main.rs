@@ -23,7 +23,6 @@ mod linear;
 mod manual;
 mod memory;
 mod payloads;
-mod queue;
 mod raft;
 mod replica;
 mod simulation;

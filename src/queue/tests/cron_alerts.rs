@@ -1,0 +1,183 @@
+//! Stalled crons, and failure commands that must run whatever blocks the cron.
+
+use std::sync::Arc;
+
+use super::crons::{add, change, cron, fire, view};
+use super::properties::{records, restored};
+use super::support::{Rig, pair, queue, verdict};
+use crate::jobs::command::{Command, Fired, Pair, StatusUpdate};
+use crate::jobs::cron::{CronChange, Missed, NewCron};
+use crate::jobs::job::{JobView, Status};
+use crate::jobs::options::Options;
+use crate::jobs::queue_rules::{QueueChange, Rate};
+use crate::queue::query::list::Filter;
+use crate::queue::tests::formats::level::raise;
+use crate::types::{JobId, Level, Millis, UniqueKey};
+use crate::wire::crons::LIST_CRONS_MAX;
+use crate::wire::message::Reply;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Creates the cron `c`, which has a failure command.
+fn rig(level: Level, options: Options) -> Rig {
+    let mut rig = Rig::new();
+    raise(&mut rig, level);
+    rig.register_commands("w", 8);
+    let on_failure = Some(Arc::new("./notify".into()));
+    let options = Options::shared(Options { on_failure, ..options });
+    add(&mut rig, NewCron { options, ..cron("c", Missed::Skip) }, 10_000);
+    rig
+}
+
+fn expiring() -> Options {
+    Options { ttl_ms: Some(1_000), ..Options::default() }
+}
+
+fn unique() -> Options {
+    Options { unique: UniqueKey::new("k").ok(), ..Options::default() }
+}
+
+/// Fires the next slot, and checks that a snapshot keeps the result.
+fn slot(rig: &mut Rig, next_in_ms: u64) -> Option<JobId> {
+    let at = view(rig, "c").next_ms.unwrap().0;
+    rig.now = at;
+    let fired = fire(rig, "c", at, at + next_in_ms);
+    assert_eq!(restored(&records(&rig.machine)), rig.machine);
+    if let Fired::Submitted(job) = fired { Some(job) } else { None }
+}
+
+fn starts(rig: &mut Rig, job: JobId) -> bool {
+    rig.assign(vec![Pair { job, ..pair(0, "w", 1) }]) == 1
+}
+
+fn run(rig: &mut Rig, job: JobId, completed: bool) {
+    assert!(starts(rig, job));
+    let fence = rig.machine.job(job).unwrap().fence().unwrap();
+    rig.report(StatusUpdate { job, fence, verdict: verdict(completed) });
+}
+
+fn failure_commands(rig: &Rig) -> Vec<JobView> {
+    let (jobs, _) = rig.machine.list(&Filter { limit: 100, ..Filter::default() });
+    let is_command =
+        |job: &JobView| job.options.as_ref().unwrap().cron.as_ref().unwrap().failed_job.is_some();
+    jobs.into_iter().filter(is_command).collect()
+}
+
+#[test]
+fn failure_command_escapes_the_ttl_and_the_queues_rules_from_level_8() {
+    let rate = QueueChange::Rate(Some(Rate { count: 1, per_ms: HOUR_MS }));
+    for level in [Level::GROUPS, Level::RESILIENCE] {
+        for rule in [QueueChange::Limit(Some(1)), rate, QueueChange::Drain] {
+            let mut rig = rig(level, expiring());
+            let hung = slot(&mut rig, 500).unwrap();
+            slot(&mut rig, 10_000);
+            rig.apply(Command::ChangeQueue(queue("ticks"), rule));
+            assert!(starts(&mut rig, hung));
+            rig.pass(2_000);
+            rig.pass(2_000);
+            let has_run = failure_commands(&rig).pop().is_some_and(|it| starts(&mut rig, it.id));
+            assert_eq!(has_run, level == Level::RESILIENCE, "{rule:?}");
+        }
+    }
+}
+
+#[test]
+fn pause_delays_failure_commands_and_late_ones_expire() {
+    let mut rig = rig(Level::RESILIENCE, expiring());
+    rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Pause));
+    for _ in 0..3 {
+        slot(&mut rig, HOUR_MS / 2);
+        rig.pass(2_000);
+        rig.pass(2_000);
+    }
+    let commands = failure_commands(&rig);
+    let statuses: Vec<_> = commands.iter().map(|it| it.status).collect();
+    assert_eq!(statuses, [Status::Pending, Status::Pending, Status::Failed]);
+    assert!(!starts(&mut rig, commands[0].id));
+    assert_eq!(view(&rig, "c").on_failure_outcome().unwrap().failures, 1);
+}
+
+#[test]
+fn failed_command_is_reported_until_it_succeeds() {
+    let mut rig = rig(Level::RESILIENCE, Options::default());
+    for completed in [false, true] {
+        let job = slot(&mut rig, 10_000).unwrap();
+        run(&mut rig, job, completed);
+    }
+    let command = failure_commands(&rig)[0].id;
+    run(&mut rig, command, false);
+    slot(&mut rig, 10_000);
+    let note = |rig: &Rig| view(rig, "c").note(|at| at.to_string());
+    assert_eq!(note(&rig), "last job completed; on-failure command failed with exit code 1");
+    rig.apply(Command::RetryJob(vec![command]));
+    run(&mut rig, command, true);
+    assert_eq!((note(&rig), failure_commands(&rig).len()), ("last job completed".into(), 1));
+}
+
+#[test]
+fn third_refused_slot_reports_a_stall_once_from_level_8() {
+    for (level, reports) in [(Level::GROUPS, 0), (Level::RESILIENCE, 1)] {
+        let mut rig = rig(level, unique());
+        for earlier in [0, reports] {
+            let hung = slot(&mut rig, 10_000).unwrap();
+            // The first job takes 40 s, so the second may take 80 s after its slot.
+            for _ in 0..5 * earlier {
+                assert_eq!(slot(&mut rig, 10_000), None);
+            }
+            for expected in [0, 0, reports, reports] {
+                assert_eq!(slot(&mut rig, 10_000), None);
+                assert_eq!(failure_commands(&rig).len(), earlier + expected);
+                assert_eq!(view(&rig, "c").stalled_since_ms().is_some(), expected == 1);
+            }
+            run(&mut rig, hung, true);
+            assert_eq!(view(&rig, "c").stalled_since_ms(), None);
+        }
+    }
+}
+
+#[test]
+fn cron_stalls_after_an_hour_plus_its_delay_unless_paused() {
+    let delayed = Options { delay_ms: Some(5_000), ..Options::default() };
+    for (options, limit_ms) in
+        [(Options::default(), HOUR_MS), (unique(), HOUR_MS), (delayed, HOUR_MS + 5_000)]
+    {
+        let mut rig = rig(Level::RESILIENCE, options);
+        slot(&mut rig, limit_ms - 1);
+        slot(&mut rig, 1);
+        assert_eq!(view(&rig, "c").stalled_since_ms(), None);
+        slot(&mut rig, 1);
+        assert_eq!(view(&rig, "c").stalled_since_ms(), Some(Millis(10_000)));
+        assert_eq!(failure_commands(&rig).len(), 1);
+        change(&mut rig, "c", CronChange::Pause, None);
+        assert_eq!(view(&rig, "c").stalled_since_ms(), None);
+    }
+}
+
+#[test]
+fn key_of_a_completed_job_causes_no_stall() {
+    let mut rig = rig(Level::RESILIENCE, Options { unique_for_ms: Some(9 * HOUR_MS), ..unique() });
+    let job = slot(&mut rig, HOUR_MS).unwrap();
+    run(&mut rig, job, true);
+    assert!((0..4).all(|_| slot(&mut rig, HOUR_MS).is_none()));
+    assert_eq!(view(&rig, "c").stalled_since_ms(), None);
+}
+
+#[test]
+fn last_success_survives_an_upgrade_and_a_failure() {
+    let mut rig = rig(Level::GROUPS, Options::default());
+    let job = slot(&mut rig, 10_000).unwrap();
+    run(&mut rig, job, true);
+    raise(&mut rig, Level::RESILIENCE);
+    let job = slot(&mut rig, 10_000).unwrap();
+    run(&mut rig, job, false);
+    assert_eq!(view(&rig, "c").last_success_ms(), Some(Millis(10_000)));
+}
+
+#[test]
+fn full_page_of_short_crons_is_decoded() {
+    let mut rig = Rig::new();
+    add(&mut rig, cron("c", Missed::Skip), 1);
+    let short = rig.machine.crons().after(None).next().unwrap().view(false);
+    let page = Reply::Crons { crons: vec![short; LIST_CRONS_MAX], more: false };
+    assert_eq!(Reply::from_frame(&page.to_frame(1)).unwrap(), page);
+}

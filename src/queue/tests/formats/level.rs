@@ -1,0 +1,224 @@
+//! The cluster level: behaviour and encoding before and after the entry that raises it.
+
+use crate::jobs::command::{Command, Stamped, SubmitOutcome};
+use crate::jobs::command_setup::Setup;
+use crate::jobs::job::{NewJob, Status};
+use crate::jobs::options::Options;
+use crate::jobs::output_layout::{Layout, Span, Stream};
+use crate::jobs::reason::Reason;
+use crate::queue::codec;
+use crate::queue::machine::Machine;
+use crate::queue::snapshot::image::{IMAGE_VERSION, ImageError};
+use crate::queue::snapshot::restore::Restore;
+use crate::queue::tests::support::{Rig, command, id, update, worker};
+use crate::types::{Fence, Incarnation, JobId, Level, Millis};
+
+pub(crate) fn raise(rig: &mut Rig, level: Level) {
+    rig.machine.apply_level(rig.machine.applied_index().next(), level);
+}
+
+fn limited(number: u64, interruptions: Option<u32>) -> NewJob {
+    let options = Options { interruptions, ..Options::default() };
+    NewJob { options: Options::shared(options), ..command(number) }
+}
+
+/// Makes a worker start a job and release it after `after_ms`.
+fn interrupt(rig: &mut Rig, number: u64, after_ms: u64) {
+    let fence = rig.assign_one(number, "w", 1);
+    rig.now += after_ms;
+    assert_eq!(rig.release("w", 1, &[(number, fence)], false), 1);
+}
+
+fn interrupted(rig: &Rig, job: JobId) -> Option<(u32, u64, Option<u32>)> {
+    rig.machine.why(job).unwrap().reasons.into_iter().find_map(|reason| {
+        let Reason::Interrupted { times, lasted_ms, limit } = reason else { return None };
+        Some((times, lasted_ms, limit))
+    })
+}
+
+/// U1: a level takes effect at its entry, so at the same index on every node.
+#[test]
+fn interruptions_count_from_the_entry_on_that_raises_the_level() {
+    let mut rig = Rig::new();
+    rig.register_commands("w", 4);
+    rig.submit(command(1));
+    interrupt(&mut rig, 1, 30_000);
+    assert_eq!(interrupted(&rig, id(1)), None);
+    assert_eq!(rig.machine.view(id(1)).unwrap().interrupted, 0);
+    raise(&mut rig, Level::INTERRUPTIONS);
+    interrupt(&mut rig, 1, 20_000);
+    interrupt(&mut rig, 1, 30_000);
+    // A job that is released immediately does not count as interrupted.
+    interrupt(&mut rig, 1, 999);
+    assert_eq!(interrupted(&rig, id(1)), Some((2, 30_000, None)));
+    let view = rig.machine.view(id(1)).unwrap();
+    assert_eq!((view.interrupted, view.attempt, view.status), (2, 1, Status::Pending));
+}
+
+#[test]
+fn job_interrupted_more_often_than_it_allows_has_failed_and_may_be_tried_again() {
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::INTERRUPTIONS);
+    rig.register_commands("w", 4);
+    assert_eq!(rig.submit(limited(1, Some(1))), SubmitOutcome::Created);
+    assert_eq!(rig.submit(limited(2, Some(0))), SubmitOutcome::Created);
+    interrupt(&mut rig, 1, 5_000);
+    assert_eq!(interrupted(&rig, id(1)), Some((1, 5_000, Some(1))));
+    interrupt(&mut rig, 1, 5_000);
+    let view = rig.machine.view(id(1)).unwrap();
+    assert_eq!((view.status, view.interrupted), (Status::Failed, 2));
+    assert_eq!(
+        view.error.as_deref(),
+        Some("interrupted 2 times, but only 1 interruption is allowed")
+    );
+    interrupt(&mut rig, 2, 1_000);
+    let view = rig.machine.view(id(2)).unwrap();
+    assert_eq!(view.error.as_deref(), Some("interrupted once, but no interruption is allowed"));
+    rig.apply(Command::RetryJob(vec![id(1)]));
+    let view = rig.machine.view(id(1)).unwrap();
+    assert_eq!((view.status, view.interrupted), (Status::Pending, 0));
+}
+
+/// The worker no longer holds the job when the job ends.
+#[test]
+fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::INTERRUPTIONS);
+    rig.register_commands("w", 4);
+    for number in [1, 2] {
+        rig.submit(limited(number, Some(0)));
+    }
+    let fence = rig.assign_one(1, "w", 1);
+    rig.assign_one(2, "w", 1);
+    rig.now += 5_000;
+    assert_eq!(rig.release("w", 1, &[(1, fence)], true), 2);
+    for number in [1, 2] {
+        let view = rig.machine.view(id(number)).unwrap();
+        assert_eq!((view.status, view.interrupted), (Status::Failed, 1), "job {number}");
+    }
+}
+
+#[test]
+#[should_panic(expected = "the level falls")]
+fn level_never_falls() {
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::NEWEST);
+    raise(&mut rig, Level::FIRST);
+}
+
+pub(crate) fn restore(records: impl IntoIterator<Item = Vec<u8>>) -> Result<Machine, ImageError> {
+    let mut restore = Restore::new();
+    records.into_iter().try_for_each(|record| restore.push(&record))?;
+    restore.finish()
+}
+
+/// U6: an image is written in the format of its level, and every known format is readable.
+#[test]
+fn image_has_the_form_of_its_level() {
+    let mut rig = Rig::new();
+    rig.register_commands("w", 4);
+    rig.submit(command(1));
+    interrupt(&mut rig, 1, 2_000);
+    // The version is the first number of the header: [0, [version, ...]].
+    let version = |machine: &Machine| machine.records().next().unwrap()[3];
+    assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION);
+    assert_eq!(restore(rig.machine.records()).unwrap(), rig.machine);
+    raise(&mut rig, Level::INTERRUPTIONS);
+    interrupt(&mut rig, 1, 2_000);
+    assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION + 1);
+    let restored = restore(rig.machine.records()).unwrap();
+    assert_eq!(restored, rig.machine);
+    assert_eq!((restored.level(), restored.view(id(1)).unwrap().interrupted), (Level(2), 1));
+}
+
+/// U7: the error says that a newer version wrote the image.
+#[test]
+fn image_of_a_newer_program_is_refused_as_such() {
+    let mut header = Machine::new().records().next().unwrap();
+    header[3] += u8::try_from(Level::NEWEST.0).unwrap();
+    let error = restore([header]).unwrap_err();
+    let newer = Level::NEWEST.next();
+    assert_eq!(error, ImageError::Newer(newer));
+    let words = format!("written by a newer raftq (level {newer})");
+    assert!(error.to_string().contains(&words), "{error}");
+}
+
+/// U2, U7: an unknown option or command is rejected by name or number, never ignored.
+#[test]
+fn unknown_option_and_command_are_refused_by_name() {
+    let stamped =
+        Stamped { now: Millis(1), command: Command::SubmitJob(vec![limited(1, Some(3))]) };
+    let bytes = codec::encode(&stamped);
+    assert_eq!(codec::decode(&bytes).unwrap(), stamped);
+    let place = bytes.windows(13).position(|window| window == b"interruptions").unwrap();
+    let mut newer = bytes.to_vec();
+    newer[place..place + 13].copy_from_slice(b"interlocution");
+    let error = codec::decode(&newer.into()).unwrap_err().to_string();
+    assert!(error.contains("interlocution"), "{error}");
+    let mut newer = codec::encode(&Stamped { now: Millis(1), command: Command::Tick }).to_vec();
+    let code = newer.iter().position(|byte| *byte == 10).unwrap();
+    newer[code] = 99;
+    let error = codec::decode(&newer.into()).unwrap_err().to_string();
+    assert!(error.contains("99"), "{error}");
+}
+
+/// U4: memory accounting must not depend on the compiler. These are the first release's values.
+#[test]
+fn weights_are_those_of_the_first_release() {
+    assert_eq!(Options::default().memory(), 168);
+    assert_eq!(command(1).body.memory(), 5 + 2 * 56);
+    let mut rig = Rig::new();
+    let empty = rig.machine.resident_bytes();
+    rig.submit(command(1));
+    assert_eq!(rig.machine.resident_bytes() - empty, 288 + 6);
+    let options = Options { retries: 3, ..Options::default() };
+    rig.submit(NewJob { options: Options::shared(options), ..command(2) });
+    assert_eq!(rig.machine.resident_bytes() - empty, 2 * (288 + 6) + 128 + 168);
+}
+
+/// The jobs and crons of a cluster that was upgraded may rely on what they inherit from its nodes.
+#[test]
+fn commands_start_clean_only_in_a_cluster_that_was_founded_so() {
+    for (founded, is_clean) in
+        [(Level::FIRST, false), (Level::STORED, false), (Level::COMMANDS, true)]
+    {
+        let mut rig = Rig::new();
+        (founded.0..=Level::NEWEST.0).for_each(|level| raise(&mut rig, Level(level)));
+        rig.register_commands("w", 4);
+        rig.submit(command(1));
+        rig.assign_one(1, "w", 1);
+        let restored = restore(rig.machine.records()).unwrap();
+        let assigned = restored.assignments(&worker("w"), Incarnation(1), Fence(0), 1);
+        assert_eq!(assigned[0].clean, is_clean, "founded at {founded}");
+    }
+}
+
+#[test]
+fn setup_and_layout_survive_the_log_and_an_image() {
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::COMMANDS);
+    rig.register_commands("w", 4);
+    let setup = Setup {
+        chdir: Some("/srv".into()),
+        env: [("A".into(), "a".into())].into(),
+        kill_after_ms: Some(0),
+        ok_codes: [0, 255].into(),
+        stdin: Some("in".into()),
+        ..Setup::default()
+    };
+    let options = Options::shared(Options { setup: setup.shared(), ..Options::default() });
+    let job = NewJob { options, ..command(1) };
+    rig.submit(job.clone());
+    let mut report = update(1, rig.assign_one(1, "w", 1), true);
+    report.verdict.output = "errout".into();
+    report.verdict.layout = Layout::new([(Span::Printed(Stream::Stderr), 3)]);
+    rig.report(report.clone());
+    let restored = restore(rig.machine.records()).unwrap();
+    assert_eq!(restored, rig.machine);
+    assert_eq!(restored.view(id(1)).unwrap().stdout(), "out");
+    for command in [Command::SubmitJob(vec![job]), Command::BatchUpdateJobStatus(vec![report])] {
+        assert_eq!(command.level(), Level::COMMANDS);
+        let stamped = Stamped { now: Millis(1), command };
+        assert_eq!(codec::decode(&codec::encode(&stamped)), Ok(stamped));
+    }
+}

@@ -1,0 +1,6 @@
+//! The encoding of commands and images, cluster levels, and the replay of old logs.
+
+mod codec;
+mod image;
+pub(super) mod level;
+pub(super) mod replay;

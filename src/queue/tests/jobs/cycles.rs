@@ -1,0 +1,256 @@
+//! Cycle detection gives each job of an entry the same result as a naive search for that job alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::jobs::command::{Command, Outcome, RetryOutcome, Stamped, SubmitOutcome};
+use crate::jobs::dependencies::JobIds;
+use crate::jobs::job::NewJob;
+use crate::jobs::options::Options;
+use crate::queue::index::dependencies::CYCLE_JOBS_MAX;
+use crate::queue::machine::Machine;
+use crate::queue::tests::formats::replay::Rng;
+use crate::queue::tests::support::{command, id};
+use crate::types::{JobId, Millis};
+
+/// The result of a cycle search for a batch member with prerequisites.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    Nobody,
+    Waiter(JobId),
+    TooMany,
+}
+
+/// The first release's search, which starts from scratch for every job.
+fn plain_search(machine: &Machine, callback: JobId, after: &[JobId]) -> Found {
+    let is_tied = |id: &JobId| {
+        let job = machine.job(*id).unwrap();
+        *id == callback || job.waits() != 0 || job.members().is_some_and(|it| !it.released)
+    };
+    let is_open = |id: &JobId| !machine.job(*id).unwrap().status.is_final();
+    let sought: Vec<JobId> = after.iter().copied().filter(is_open).filter(is_tied).collect();
+    if sought.is_empty() {
+        return Found::Nobody;
+    }
+    let mut waiting: BTreeMap<JobId, Vec<JobId>> = BTreeMap::new();
+    for (other, _, id) in machine.dependencies().edges() {
+        waiting.entry(other).or_default().push(id);
+    }
+    let (mut seen, mut to_see, mut looks) = (BTreeSet::from([callback]), vec![callback], 0);
+    while let Some(next) = to_see.pop() {
+        if sought.contains(&next) {
+            return Found::Waiter(next);
+        }
+        let batch = machine.job(next).and_then(|job| job.batch()).map(|(callback, _)| callback);
+        for id in waiting.get(&next).into_iter().flatten().copied().chain(batch) {
+            looks += 1;
+            if looks > CYCLE_JOBS_MAX {
+                return Found::TooMany;
+            }
+            if seen.insert(id) {
+                to_see.push(id);
+            }
+        }
+    }
+    Found::Nobody
+}
+
+fn of_submit(outcome: &SubmitOutcome, callback: JobId) -> Found {
+    match outcome {
+        SubmitOutcome::Created => Found::Nobody,
+        SubmitOutcome::Invalid(text) if text.contains("of the job's own batch") => {
+            Found::Waiter(callback)
+        }
+        SubmitOutcome::Invalid(text) if text.starts_with("more than") => Found::TooMany,
+        SubmitOutcome::Invalid(text) => {
+            let other = text.split("cannot depend on ").nth(1).unwrap().split(',').next().unwrap();
+            Found::Waiter(other.parse().unwrap())
+        }
+        other @ (SubmitOutcome::Known
+        | SubmitOutcome::AlreadyExists
+        | SubmitOutcome::Taken(_)
+        | SubmitOutcome::Exhausted
+        | SubmitOutcome::Draining
+        | SubmitOutcome::Untied(_)) => panic!("{other:?}"),
+    }
+}
+
+fn apply(machine: &mut Machine, command: Command) -> Outcome {
+    let stamped = Stamped { now: Millis(1_000), command };
+    machine.apply(machine.applied_index().next(), &stamped).outcome
+}
+
+fn submit(machine: &mut Machine, jobs: Vec<NewJob>) -> Vec<SubmitOutcome> {
+    let Outcome::Submitted(outcomes) = apply(machine, Command::SubmitJob(jobs)) else { panic!() };
+    outcomes
+}
+
+fn tied(number: u64, batch: Option<u64>, after: Vec<u64>, hold: bool) -> NewJob {
+    let after = JobIds::new(after.into_iter().map(id));
+    let options = Options { batch: batch.map(id), after, hold, ..Options::default() };
+    NewJob { options: Options::shared(options), ..command(number) }
+}
+
+/// Number of callbacks, numbered from 1: either a few that an entry uses repeatedly, or about one
+/// per job.
+fn callbacks(seed: u64) -> u64 {
+    if seed % 4 == 2 { 60 } else { 6 }
+}
+
+/// Generates jobs that depend on a few others, numbered near the callbacks or near themselves.
+fn some_tied(rng: &mut Rng, callbacks: u64, first: u64, count: u64) -> Vec<NewJob> {
+    let new = |number: u64| {
+        let other = |rng: &mut Rng| match rng.below(3) {
+            0 => 1 + rng.below(callbacks),
+            _ => (number - 1 - rng.below(30)).max(1),
+        };
+        let batch = (!rng.one_in(3)).then(|| 1 + rng.below(callbacks));
+        let after = (0..rng.below(4)).map(|_| other(rng)).collect();
+        tied(number, batch, after, false)
+    };
+    (first..first + count).map(new).collect()
+}
+
+/// Creates callbacks, some jobs, and `waiting` dependents of the first callback.
+fn queue(rng: &mut Rng, callbacks: u64, waiting: u64) -> (Machine, u64) {
+    let mut machine = Machine::new();
+    let mut jobs: Vec<NewJob> =
+        (1..=callbacks).map(|number| tied(number, None, Vec::new(), true)).collect();
+    jobs.extend((100..140).map(command));
+    let many = 1 + rng.below(callbacks);
+    jobs.extend((140..140 + waiting).map(|number| tied(number, None, vec![many], false)));
+    assert!(submit(&mut machine, jobs).iter().all(|it| *it == SubmitOutcome::Created));
+    (machine, 140 + waiting)
+}
+
+/// Initial number of dependents: either a few, or close to the search limit.
+fn waiting(rng: &mut Rng, seed: u64) -> u64 {
+    if seed.is_multiple_of(2) { rng.below(20) } else { CYCLE_JOBS_MAX as u64 + 10 - rng.below(40) }
+}
+
+#[test]
+fn jobs_of_one_entry_are_judged_as_if_each_came_alone() {
+    let mut seen = [0; 3];
+    for seed in 0..12 {
+        let mut rng = Rng::new(seed);
+        let waiting = waiting(&mut rng, seed);
+        let (mut alone, first) = queue(&mut rng, callbacks(seed), waiting);
+        let mut together = alone.clone();
+        let entry = some_tied(&mut rng, callbacks(seed), first, 70);
+        let mut expected = Vec::new();
+        for new in &entry {
+            let options = new.options.as_deref().unwrap_or(Options::NONE);
+            let is_known = options.after.as_slice().iter().all(|id| alone.job(*id).is_some());
+            let found = options.batch.filter(|_| is_known).map(|callback| {
+                (callback, plain_search(&alone, callback, options.after.as_slice()))
+            });
+            let outcome = submit(&mut alone, vec![new.clone()]).remove(0);
+            if let Some((callback, found)) = found {
+                assert_eq!(of_submit(&outcome, callback), found, "seed {seed}, job {}", new.id);
+                seen[match found {
+                    Found::Nobody => 0,
+                    Found::Waiter(_) => 1,
+                    Found::TooMany => 2,
+                }] += 1;
+            }
+            expected.push(outcome);
+        }
+        let outcomes = submit(&mut together, entry.clone());
+        for ((outcome, expected), new) in outcomes.iter().zip(&expected).zip(&entry) {
+            // A single submit cannot know that the prerequisite comes later in the entry.
+            let is_later = matches!(expected, SubmitOutcome::Untied(_));
+            assert!(
+                outcome == expected || is_later,
+                "seed {seed}: {outcome:?}, {expected:?} for {new:?}"
+            );
+        }
+        assert!(together.dependencies().edges().eq(alone.dependencies().edges()), "seed {seed}");
+        together.assert_consistent();
+    }
+    assert!(seen.iter().all(|count| *count > 5), "nobody, a waiter, too many: {seen:?}");
+}
+
+#[test]
+fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
+    let mut seen = [0; 3];
+    for seed in 0..12 {
+        let mut rng = Rng::new(seed);
+        let waiting = waiting(&mut rng, seed);
+        let (mut alone, first) = queue(&mut rng, callbacks(seed), waiting);
+        submit(&mut alone, some_tied(&mut rng, callbacks(seed), first, 70));
+        let ids: Vec<JobId> =
+            (first..first + 70).map(id).filter(|id| alone.job(*id).is_some()).collect();
+        apply(&mut alone, Command::CancelJob(ids.clone()));
+        // Jobs submitted in between create new cycles.
+        submit(
+            &mut alone,
+            (1..=callbacks(seed))
+                .map(|at| tied(first + 200 + at, Some(at), vec![1 + at % callbacks(seed)], false))
+                .collect(),
+        );
+        while alone.next_wake_ms().is_some() {
+            apply(&mut alone, Command::Tick);
+        }
+        let mut together = alone.clone();
+        let mut expected = Vec::new();
+        for id in &ids {
+            let job = alone.job(*id).unwrap();
+            let is_earlier =
+                |other: &JobId| alone.job(*other).is_some_and(|it| it.sequence < job.sequence);
+            let after: Vec<JobId> =
+                job.options().after.as_slice().iter().copied().filter(is_earlier).collect();
+            let found =
+                job.batch().map(|(callback, _)| (callback, plain_search(&alone, callback, &after)));
+            let Outcome::Retried(mut outcomes) = apply(&mut alone, Command::RetryJob(vec![*id]))
+            else {
+                panic!()
+            };
+            let outcome = outcomes.remove(0);
+            if let Some((callback, found)) = found {
+                let (at, judged) = match found {
+                    Found::Nobody => (0, RetryOutcome::Retried),
+                    Found::Waiter(other) => (1, RetryOutcome::Cycle(other)),
+                    Found::TooMany => (2, RetryOutcome::Cycle(callback)),
+                };
+                seen[at] += 1;
+                assert_eq!(outcome, judged, "seed {seed}, job {id}");
+            }
+            expected.push(outcome);
+        }
+        assert_eq!(
+            apply(&mut together, Command::RetryJob(ids)),
+            Outcome::Retried(expected),
+            "seed {seed}"
+        );
+        assert!(together.dependencies().edges().eq(alone.dependencies().edges()), "seed {seed}");
+        together.assert_consistent();
+    }
+    assert!(seen.iter().all(|count| *count > 5), "nobody, a waiter, too many: {seen:?}");
+}
+
+#[test]
+fn first_member_of_each_batch_gets_the_same_search_budget() {
+    let max = CYCLE_JOBS_MAX as u64;
+    let mut machine = Machine::new();
+    // The batches have from one fewer to two more dependents than the search limit.
+    let waits_for = |at: u64| (1..=4).filter(|batch| at < max + batch - 2).collect::<Vec<_>>();
+    let mut jobs: Vec<NewJob> = (1..=9).map(|number| tied(number, None, vec![], true)).collect();
+    jobs.extend([command(10), tied(11, None, vec![10], false)]);
+    jobs.extend((0..max + 2).map(|at| tied(100 + at, None, waits_for(at), false)));
+    // In a diamond, jobs after the join count once.
+    jobs.extend([tied(20, Some(6), vec![5], false), tied(21, Some(6), vec![5], false)]);
+    jobs.extend((0..max - 4).map(|at| tied(5_000 + at, None, vec![6], false)));
+    // The same with one job too many.
+    jobs.extend([tied(22, Some(8), vec![7], false), tied(23, Some(8), vec![7], false)]);
+    jobs.extend((0..max - 3).map(|at| tied(10_000 + at, None, vec![8], false)));
+    assert!(submit(&mut machine, jobs).iter().all(|it| *it == SubmitOutcome::Created));
+
+    let batches = [1, 2, 3, 4, 5, 7];
+    let search = |batch: &u64| plain_search(&machine, id(*batch), &[id(11)]);
+    let expected: Vec<Found> = batches.iter().map(search).collect();
+    let (nobody, too_many) = (Found::Nobody, Found::TooMany);
+    assert_eq!(expected, [nobody, nobody, too_many, too_many, nobody, too_many]);
+    let new = |batch: &u64| tied(20_000 + batch, Some(*batch), vec![11], false);
+    let outcomes = submit(&mut machine, batches.iter().map(new).collect());
+    let judged = outcomes.iter().zip(batches).map(|(it, batch)| of_submit(it, id(batch)));
+    assert_eq!(judged.collect::<Vec<_>>(), expected);
+}

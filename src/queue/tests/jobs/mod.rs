@@ -1,0 +1,13 @@
+//! The life of a job: submitting, dependencies, attempts, results and retention.
+
+mod after;
+mod atomic;
+mod commands;
+mod cycles;
+mod next_step;
+mod options;
+mod ordering;
+mod replace_started;
+mod results;
+mod retention;
+mod unique;

@@ -1,0 +1,187 @@
+//! What follows a failed attempt, `run-now`, and keys that are released when their job starts.
+
+use crate::jobs::command::{
+    ChangeError, Command, Outcome, RetryOutcome, SubmitOutcome, UpdateOutcome,
+};
+use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::JobIds;
+use crate::jobs::job::Status;
+use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
+use crate::jobs::options::{Options, RETRIES_MAX, UniqueUntil};
+use crate::queue::tests::scheduler::groups::{NONE, rig, with};
+use crate::queue::tests::support::{Rig, id, update};
+use crate::types::{Fence, UniqueKey};
+
+impl Rig {
+    pub(crate) fn fail(&mut self, number: u64, next: NextStep) {
+        let report = AttemptReport::new(update(number, self.fence(number), false), next);
+        let outcome = self.apply(Command::ReportAttempts(vec![report]));
+        assert_eq!(outcome, Outcome::Updated(vec![UpdateOutcome::Applied]));
+    }
+
+    fn status_of(&self, number: u64) -> Status {
+        self.machine.job(id(number)).unwrap().status
+    }
+}
+
+#[test]
+fn final_report_and_final_exit_code_skip_the_retries() {
+    let mut rig = rig(9);
+    let job = |number, code: u8| {
+        let setup = Setup { final_codes: [code].into(), ..Setup::default() }.shared();
+        with(number, "", Options { retries: 5, setup, ..Options::default() })
+    };
+    rig.apply(Command::SubmitJob(vec![job(1, 2), job(2, 1), job(3, 2)]));
+    assert_eq!(rig.start(), [1, 2, 3]);
+    rig.fail(1, NextStep::Final);
+    // Each attempt exits with code 1.
+    rig.finish(2, false);
+    rig.finish(3, false);
+    let statuses = [1, 2, 3].map(|number| rig.status_of(number));
+    assert_eq!(statuses, [Status::Failed, Status::Failed, Status::Pending]);
+}
+
+#[test]
+fn retry_after_waits_exactly_uses_no_attempt_and_is_bounded() {
+    let mut rig = rig(9);
+    rig.submit_to(1, &[""]);
+    rig.submit(with(2, "", Options { after: JobIds::new([id(1)]), ..Options::default() }));
+    assert_eq!(rig.start(), [1]);
+    rig.fail(1, NextStep::RetryAfter(5_000));
+    rig.pass(4_999);
+    assert_eq!(rig.start(), NONE);
+    rig.pass(1);
+    for _ in 1..RETRIES_MAX {
+        assert_eq!(rig.start(), [1]);
+        rig.fail(1, NextStep::RetryAfter(0));
+    }
+    assert_eq!((rig.start(), rig.status_of(2)), (vec![1], Status::Pending));
+    rig.fail(1, NextStep::RetryAfter(0));
+    assert_eq!(rig.status_of(1), Status::Failed);
+}
+
+#[test]
+fn hold_blocks_only_its_group_and_outlives_its_job() {
+    let mut rig = rig(1);
+    rig.submit_to(1, &["a", "a", "b"]);
+    assert_eq!(rig.start(), [1]);
+    rig.fail(1, NextStep::HoldGroup(5_000));
+    rig.cancel(1);
+    assert_eq!(rig.start(), [3]);
+    rig.finish(3, true);
+    assert_eq!(rig.start(), NONE);
+    assert!(rig.reason(2, "group_held").contains("until 1970-01-01T00:00:06Z"));
+    rig.pass(5_000);
+    assert_eq!(rig.start(), [2]);
+}
+
+#[test]
+fn run_now_ends_delays_and_holds_but_not_dependencies() {
+    let mut rig = rig(9);
+    rig.submit_to(1, &["a"]);
+    assert_eq!(rig.start(), [1]);
+    rig.fail(1, NextStep::HoldGroup(60_000));
+    let later = || Options { delay_ms: Some(60_000), ..Options::default() };
+    rig.submit(with(2, "", later()));
+    rig.submit(with(3, "", Options { after: JobIds::new([id(2)]), ..later() }));
+    let outcome = rig.apply(Command::RunNow([1, 2, 3, 4].map(id).into()));
+    let results = vec![Ok(()), Ok(()), Ok(()), Err(ChangeError::NotFound)];
+    assert_eq!(outcome, Outcome::JobsChanged(results));
+    assert_eq!(rig.start().len(), 2);
+    let outcome = rig.apply(Command::RunNow(vec![id(1)]));
+    let reason = "the job is running: only a pending job has a delay to skip".into();
+    assert_eq!(outcome, Outcome::JobsChanged(vec![Err(ChangeError::Rejected(reason))]));
+    rig.finish(2, true);
+    assert_eq!(rig.start(), [3]);
+}
+
+#[test]
+fn note_applies_only_to_its_own_attempt() {
+    let mut rig = rig(9);
+    rig.submit_to(1, &[""]);
+    rig.start();
+    let note = |fence| {
+        Command::NoteAttempt(AttemptNote::new(id(1), fence, Note::Next(NextStep::RetryAfter(10))))
+    };
+    assert_ne!(rig.apply(note(Fence(1))), Outcome::ProgressNoted(UpdateOutcome::Applied));
+    assert_eq!(rig.apply(note(rig.fence(1))), Outcome::ProgressNoted(UpdateOutcome::Applied));
+    rig.finish(1, false);
+    rig.pass(10);
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, false);
+    assert_eq!(rig.status_of(1), Status::Failed);
+}
+
+#[test]
+fn key_until_started_admits_one_running_and_one_waiting_job() {
+    let mut rig = rig(9);
+    let job = |number| {
+        let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
+        let options = Options { unique, unique_until, ..Options::default() };
+        with(number, "", Options { retries: 1, backoff_ms: 0, ..options })
+    };
+    assert_eq!(rig.submit(job(1)), SubmitOutcome::Created);
+    assert_ne!(rig.submit(job(2)), SubmitOutcome::Created);
+    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.submit(job(3)), SubmitOutcome::Created);
+    assert_ne!(rig.submit(job(4)), SubmitOutcome::Created);
+    assert_eq!(rig.start(), NONE);
+    assert!(rig.reason(3, "unique_key_in_use").contains(&id(1).to_string()));
+    rig.finish(1, false);
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, true);
+    assert_eq!(rig.start(), [3]);
+}
+
+#[test]
+fn manual_retry_is_rejected_while_another_job_uses_the_key() {
+    let mut rig = rig(9);
+    let job = |number| {
+        let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
+        with(number, "a", Options { unique, unique_until, ..Options::default() })
+    };
+    rig.submit(job(1));
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, false);
+    rig.submit(job(2));
+    assert_eq!(rig.start(), [2]);
+    rig.fail(2, NextStep::RetryAfter(10));
+    let retry = || Command::RetryJob(vec![id(1)]);
+    assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Taken(id(2))]));
+    rig.pass(10);
+    assert_eq!(rig.start(), [2]);
+    rig.finish(2, true);
+    assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Retried]));
+    assert_eq!(rig.start(), [1]);
+}
+
+#[test]
+fn run_now_restarts_the_ttl_of_a_delayed_job() {
+    let mut rig = rig(9);
+    let options = Options { delay_ms: Some(60_000), ttl_ms: Some(1_000), ..Options::default() };
+    rig.submit(with(1, "", options));
+    rig.pass(500);
+    rig.apply(Command::RunNow(vec![id(1)]));
+    rig.pass(999);
+    assert_eq!(rig.status_of(1), Status::Pending);
+    rig.pass(1);
+    assert_eq!(rig.status_of(1), Status::Failed);
+}
+
+#[test]
+fn error_names_the_prerequisite_that_failed_or_was_cancelled() {
+    let mut rig = rig(9);
+    rig.submit_to(1, &["", ""]);
+    for (number, other) in [(3, 1), (4, 2)] {
+        let after = JobIds::new([id(other)]);
+        rig.submit(with(number, "", Options { after, ..Options::default() }));
+    }
+    rig.cancel(2);
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, false);
+    for (number, other, ended) in [(3, 1, "failed"), (4, 2, "was cancelled")] {
+        let ending = rig.machine.job(id(number)).unwrap().ending.as_ref().unwrap();
+        let expected = format!("prerequisite {} {ended}", id(other));
+        assert_eq!(ending.error.as_deref(), Some(expected.as_str()));
+    }
+}

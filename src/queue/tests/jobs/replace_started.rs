@@ -1,0 +1,54 @@
+//! Replacing a job that is unique until it starts.
+
+use crate::jobs::command::{SubmitOutcome, Untied};
+use crate::jobs::dependencies::JobIds;
+use crate::jobs::job::{NewJob, Status};
+use crate::jobs::options::{Options, UniqueUntil};
+use crate::queue::tests::formats::level::raise;
+use crate::queue::tests::scheduler::groups::{NONE, rig, with};
+use crate::queue::tests::support::{Rig, id};
+use crate::types::{Level, UniqueKey};
+
+fn replacing(number: u64) -> NewJob {
+    let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
+    let retried = Options { retries: 5, backoff_ms: 1_000, ..Options::default() };
+    with(number, "", Options { unique, unique_until, replace: true, ..retried })
+}
+
+/// Returns a rig in which job 1 is running.
+fn started(level: Level) -> Rig {
+    let mut rig = rig(9);
+    raise(&mut rig, level);
+    rig.submit(replacing(1));
+    assert_eq!(rig.start(), [1]);
+    rig
+}
+
+#[test]
+fn job_that_waits_for_a_retry_is_replaced_from_level_8() {
+    for (level, next) in [(Level::GROUPS, vec![]), (Level::RESILIENCE, vec![2])] {
+        let mut rig = started(level);
+        rig.finish(1, false);
+        assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Created);
+        assert_eq!(rig.start(), next);
+    }
+}
+
+#[test]
+fn waiting_successor_is_replaced_too() {
+    let mut rig = started(Level::RESILIENCE);
+    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Created);
+    assert_eq!(rig.start(), NONE, "a running job is not replaced");
+    rig.finish(1, false);
+    rig.submit(replacing(3));
+    assert_eq!([1, 2].map(|it| rig.machine.status_of(id(it))), [Some(Status::Cancelled); 2]);
+    assert_eq!(rig.start(), [3]);
+}
+
+#[test]
+fn job_with_dependents_is_not_replaced() {
+    let mut rig = started(Level::RESILIENCE);
+    rig.submit(with(2, "", Options { after: JobIds::ordered([id(1)]), ..Options::default() }));
+    rig.finish(1, false);
+    assert_eq!(rig.submit(replacing(3)), SubmitOutcome::Untied(Untied::HolderAwaited(id(1))));
+}

@@ -1,0 +1,426 @@
+//! Metadata, kept output, the inputs of a job, and the outcomes of crons.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::jobs::command::{AddCron, Command, Limits, StatusUpdate, SubmitOutcome};
+use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
+use crate::jobs::dependencies::inputs::{InputPage, ReadInputs};
+use crate::jobs::dependencies::{AfterFailed, JobIds};
+use crate::jobs::job::{Body, JobView, NewJob, Status, Verdict};
+use crate::jobs::options::Options;
+use crate::jobs::queue_rules::{QueueChange, Retain};
+use crate::queue::query::list::Filter;
+use crate::queue::snapshot::restore::Restore;
+use crate::queue::tests::crons::cron;
+use crate::queue::tests::formats::level::raise;
+use crate::queue::tests::support::{Rig, command, id, verdict};
+use crate::replica::reads::from_image::answer;
+use crate::types::{CronName, Fence, JobId, Level, Millis, QueueName};
+use crate::wire::message::{Code, Reply, Request};
+
+fn rig(limits: Limits) -> Rig {
+    let mut rig = Rig::with_limits(limits);
+    rig.machine.apply_level(rig.machine.applied_index().next(), Level::RESULTS);
+    rig.register_commands("w", 64);
+    rig
+}
+
+fn submit(rig: &mut Rig, number: u64, options: Options) -> SubmitOutcome {
+    rig.submit(NewJob { options: Options::shared(options), ..command(number) })
+}
+
+fn run(rig: &mut Rig, number: u64, completed: bool, output: impl Into<Bytes>) {
+    let fence = rig.assign_one(number, "w", 1);
+    let verdict = Verdict { output: output.into(), ..verdict(completed) };
+    rig.report(StatusUpdate { job: id(number), fence, verdict });
+}
+
+/// Replaces the state with its restored snapshot, which must be equal.
+fn restore(rig: &mut Rig) {
+    let mut restore = Restore::new();
+    rig.machine.records().for_each(|record| restore.push(&record).unwrap());
+    let restored = restore.finish().unwrap();
+    assert_eq!(restored, rig.machine);
+    rig.machine = restored;
+}
+
+fn view(rig: &Rig, number: u64) -> JobView {
+    rig.machine.view(id(number)).unwrap()
+}
+
+fn read(rig: &Rig, request: ReadInputs) -> Result<InputPage, Code> {
+    match answer(&rig.machine, &Request::ReadInputs(request)) {
+        Reply::Inputs(page) => Ok(*page),
+        Reply::Refused(refusal) => Err(refusal.code),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Reads a job's inputs in pages of two.
+fn results(rig: &Rig, number: u64) -> Vec<Bytes> {
+    let (mut request, mut results) = (ReadInputs::new(id(number), None), Vec::new());
+    request.limit = Some(2);
+    loop {
+        let page = read(rig, request).unwrap();
+        results.extend(page.inputs.into_iter().map(|input| input.result));
+        request.cursor = page.next;
+        if page.next.is_none() {
+            return results;
+        }
+    }
+}
+
+fn listed(rig: &Rig, mut filter: Filter) -> Vec<JobId> {
+    let mut ids = Vec::new();
+    filter.limit = 2;
+    loop {
+        let page = rig.machine.page(&filter);
+        ids.extend(page.jobs.iter().map(|job| job.id));
+        filter.after = page.next;
+        if page.next.is_none() {
+            return ids;
+        }
+    }
+}
+
+fn meta(value: &str) -> Options {
+    Options { meta: [("task", value)].into_iter().collect(), ..Options::default() }
+}
+
+fn after(numbers: &[u64]) -> Options {
+    Options { after: JobIds::ordered(numbers.iter().map(|it| id(*it))), ..Options::default() }
+}
+
+fn member() -> Options {
+    Options { batch: Some(id(1)), ..Options::default() }
+}
+
+#[test]
+fn metadata_is_in_the_digest_but_not_in_the_identity() {
+    let (mut one, mut other) = (rig(Limits::default()), rig(Limits::default()));
+    submit(&mut one, 1, meta("a"));
+    submit(&mut other, 1, meta("b"));
+    assert_ne!(one.machine.digest(), other.machine.digest());
+    assert_eq!(submit(&mut one, 1, meta("b")), SubmitOutcome::Known);
+    assert_eq!(submit(&mut one, 1, Options::default()), SubmitOutcome::Known);
+    assert_eq!(
+        submit(&mut one, 1, Options { retries: 1, ..meta("a") }),
+        SubmitOutcome::AlreadyExists
+    );
+    submit(&mut one, 2, meta("b"));
+    restore(&mut one);
+    assert_eq!(listed(&one, Filter { meta: meta("a").meta, ..Filter::default() }), [id(1)]);
+}
+
+#[test]
+fn order_of_prerequisites_is_kept_only_at_the_level_that_has_it() {
+    let (mut old, mut sorted) = (Rig::new(), Rig::new());
+    for (rig, order) in [(&mut old, [2, 1]), (&mut sorted, [1, 2])] {
+        rig.submit_commands([1, 2]);
+        submit(rig, 3, after(&order));
+    }
+    assert_eq!(old.machine, sorted.machine);
+    assert_eq!(read(&old, ReadInputs::new(id(3), None)), Err(Code::FailedPrecondition));
+}
+
+#[test]
+fn output_is_kept_up_to_the_limit_of_its_job() {
+    let mut rig = rig(Limits::default());
+    let limits = [(1, 1 << 20, 1 << 20), (2, 20_000, 20_001), (3, 1024, 1024), (4, 1024, 1025)];
+    for (number, limit, len) in limits {
+        submit(&mut rig, number, Options { keep_output: Some(limit), ..Options::default() });
+        run(&mut rig, number, true, vec![7; len]);
+        restore(&mut rig);
+        let job = view(&rig, number);
+        assert_eq!((job.output.len(), job.is_stdout_cut()), (limit as usize, len > limit as usize));
+    }
+    let first = &rig.machine.page(&Filter { limit: 1, ..Filter::default() }).jobs[0];
+    assert!(first.output.is_empty() && first.output_cut, "a list omits large output");
+    assert!(rig.machine.memory_bytes() < 16 << 10);
+    for keep_output in [Some(1023), Some((1 << 20) + 1)] {
+        let outcome = submit(&mut rig, 9, Options { keep_output, ..Options::default() });
+        assert!(matches!(outcome, SubmitOutcome::Invalid(why) if why.contains("1KiB to 1MiB")));
+    }
+}
+
+#[test]
+fn failed_output_is_readable_until_the_next_attempt_within_a_budget() {
+    let mut rig = rig(Limits { dead_bytes_max: 100_000, ..Limits::default() });
+    let options =
+        Options { retries: 1, backoff_ms: 0, keep_output: Some(1 << 20), ..Options::default() };
+    for number in [1, 2] {
+        submit(&mut rig, number, options.clone());
+        run(&mut rig, number, false, vec![7; 60_000]);
+    }
+    restore(&mut rig);
+    let seen = |job: JobView| (job.status, job.output.len(), job.output_cut);
+    assert_eq!(seen(view(&rig, 1)), (Status::Pending, 60_000, false));
+    assert_eq!(seen(view(&rig, 2)), (Status::Pending, 0, true));
+    run(&mut rig, 1, false, "second");
+    rig.apply(Command::RetryJob(vec![id(1)]));
+    assert_eq!(view(&rig, 1).output, "second");
+    rig.assign_one(1, "w", 1);
+    assert_eq!(seen(view(&rig, 1)), (Status::Running, 0, false));
+}
+
+#[test]
+fn restoring_the_output_of_a_ready_job_keeps_its_turn() {
+    let mut rig = rig(Limits::default());
+    submit(&mut rig, 1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
+    run(&mut rig, 1, false, "first");
+    rig.submit(NewJob { queue: QueueName::new("other").unwrap(), ..command(2) });
+    run(&mut rig, 2, true, "");
+    restore(&mut rig);
+}
+
+#[test]
+fn inputs_are_in_order_and_outlive_retention_until_their_reader_finishes() {
+    let by_rule = Some(Retain { count: Some(0), ..Retain::default() });
+    for (finished_count_max, rule) in [(0, None), (1000, by_rule)] {
+        let mut rig = rig(Limits { finished_count_max, ..Limits::default() });
+        rig.apply(Command::ChangeQueue(QueueName::default(), QueueChange::Retain(rule)));
+        rig.submit_commands([5, 6, 7]);
+        submit(&mut rig, 1, Options { hold: true, ..after(&[6, 5, 6]) });
+        submit(&mut rig, 2, after(&[5]));
+        // Members are submitted in descending id order, and outnumber what one entry releases.
+        let members: Vec<u64> = (100..170).rev().collect();
+        members.iter().for_each(|number| drop(submit(&mut rig, *number, member())));
+        rig.apply(Command::CloseBatch(id(1)));
+        for number in (100..170).chain([5, 6, 7]) {
+            run(&mut rig, number, true, number.to_string());
+        }
+        let settle = |rig: &mut Rig| {
+            rig.now += 10_000;
+            while rig.machine.next_wake_ms().is_some_and(|at| at.0 <= rig.now) {
+                rig.apply(Command::Tick);
+                restore(rig);
+            }
+        };
+        settle(&mut rig);
+        assert!(rig.machine.job(id(7)).is_none());
+        rig.apply(Command::DropJob(vec![id(6)]));
+        let expected: Vec<_> = [6, 5].iter().chain(&members).map(u64::to_string).collect();
+        assert_eq!(results(&rig, 1), expected);
+        let ids: Vec<JobId> = members.iter().map(|number| id(*number)).collect();
+        let batch = Filter { batch: Some(id(1)), ..Filter::default() };
+        assert_eq!(listed(&rig, batch.clone()), ids);
+        assert!(listed(&rig, Filter { newest: true, ..batch }).iter().rev().eq(&ids));
+        run(&mut rig, 1, true, "");
+        settle(&mut rig);
+        assert_eq!(listed(&rig, Filter::default()), [id(2), id(5)]);
+        rig.cancel(2);
+        settle(&mut rig);
+        assert_eq!(listed(&rig, Filter::default()), []);
+    }
+}
+
+#[test]
+fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
+    let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
+    for (len, kept) in [(15_000, 6), (150_000, 2)] {
+        let mut rig = rig(limits);
+        submit(&mut rig, 1, Options { hold: true, ..Options::default() });
+        for number in 2..10 {
+            submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member() });
+            run(&mut rig, number, true, vec![0; len]);
+        }
+        restore(&mut rig);
+        let mut request = ReadInputs::new(id(1), None);
+        assert_eq!(read(&rig, request), Err(Code::FailedPrecondition));
+        request.partial = true;
+        assert_eq!(read(&rig, request).unwrap().purged, 8 - kept);
+    }
+}
+
+/// Lets retention finish its work, with a snapshot after every entry.
+fn finish_purging(rig: &mut Rig) {
+    rig.pass(10_000);
+    for _ in 0..20 {
+        restore(rig);
+        if rig.machine.next_wake_ms().is_none_or(|at| at.0 > rig.now) {
+            return;
+        }
+        rig.apply(Command::Tick);
+    }
+    panic!("retention does not come to rest");
+}
+
+#[test]
+fn failed_job_keeps_its_inputs_also_if_it_failed_before_level_8() {
+    let rule = QueueChange::Retain(Some(Retain { count: Some(0), ..Retain::default() }));
+    for change in [
+        Command::SetLimits(Limits { finished_count_max: 0, ..Limits::default() }),
+        Command::ChangeQueue(QueueName::default(), rule),
+        Command::DropJob(vec![id(2), id(5)]),
+    ] {
+        for (level, kept) in [(Level::RESULTS, 0), (Level::RESILIENCE, 2)] {
+            let mut rig = rig(Limits::default());
+            rig.submit_commands([5]);
+            submit(
+                &mut rig,
+                1,
+                Options { hold: true, after_failed: Some(AfterFailed::Fail), ..after(&[5]) },
+            );
+            submit(&mut rig, 2, member());
+            submit(&mut rig, 3, member());
+            rig.apply(Command::CloseBatch(id(1)));
+            for number in [5, 2, 3] {
+                run(&mut rig, number, number != 3, number.to_string());
+            }
+            raise(&mut rig, level);
+            rig.apply(change.clone());
+            finish_purging(&mut rig);
+            assert_eq!(rig.machine.counts().completed, kept);
+            if kept > 0 {
+                rig.apply(Command::RetryJob(vec![id(1), id(3)]));
+                run(&mut rig, 3, true, "3");
+                finish_purging(&mut rig);
+                assert_eq!(results(&rig, 1), ["5", "2", "3"]);
+            }
+        }
+    }
+}
+
+#[test]
+fn level_can_rise_while_the_inputs_of_a_failed_job_are_being_released() {
+    let mut rig = rig(Limits { finished_count_max: 0, ..Limits::default() });
+    submit(&mut rig, 1, Options { hold: true, ..Options::default() });
+    for number in 100..170 {
+        submit(&mut rig, number, member());
+        run(&mut rig, number, true, "");
+    }
+    rig.apply(Command::CloseBatch(id(1)));
+    run(&mut rig, 1, false, "");
+    raise(&mut rig, Level::RESILIENCE);
+    restore(&mut rig);
+    rig.apply(Command::DropJob(vec![id(1)]));
+    finish_purging(&mut rig);
+    assert_eq!(rig.machine.counts().completed, 4);
+    rig.apply(Command::PurgeJob(vec![id(1)]));
+    assert_eq!(listed(&rig, Filter::default()), []);
+}
+
+#[test]
+fn inputs_of_failed_jobs_yield_to_unfinished_jobs_and_to_a_lower_budget() {
+    // The budget has room for six of these results.
+    let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
+    let mut rig = rig(limits);
+    raise(&mut rig, Level::RESILIENCE);
+    rig.submit_commands(10..18);
+    submit(&mut rig, 1, after(&[10, 11, 12, 13, 14, 15]));
+    (10..16).for_each(|number| run(&mut rig, number, true, vec![0; 15_000]));
+    run(&mut rig, 1, false, "");
+    submit(&mut rig, 2, after(&[10, 16, 17]));
+    (16..18).for_each(|number| run(&mut rig, number, true, vec![0; 15_000]));
+    finish_purging(&mut rig);
+    assert_eq!(listed(&rig, Filter::default()), [1, 2, 10, 13, 14, 15, 16, 17].map(id));
+    rig.apply(Command::SetLimits(Limits { resident_bytes_max: 100_000, ..limits }));
+    finish_purging(&mut rig);
+    assert_eq!(listed(&rig, Filter::default()), [1, 2, 10, 16, 17].map(id));
+}
+
+#[test]
+fn failed_jobs_that_are_inputs_of_each_other_expire() {
+    let mut rig = rig(Limits { dead_age_ms_max: 1000, ..Limits::default() });
+    raise(&mut rig, Level::RESILIENCE);
+    submit(
+        &mut rig,
+        1,
+        Options { hold: true, after_failed: Some(AfterFailed::Fail), ..after(&[]) },
+    );
+    submit(&mut rig, 2, Options { ttl_ms: Some(10), ..after(&[1]) });
+    rig.pass(20);
+    submit(&mut rig, 3, Options { batch: Some(id(1)), ..after(&[2]) });
+    rig.apply(Command::CloseBatch(id(1)));
+    assert_eq!(rig.machine.counts().failed, 3);
+    finish_purging(&mut rig);
+    assert_eq!(rig.machine.counts().dead_dropped, 3);
+}
+
+#[test]
+fn purged_inputs_and_stale_fences_are_errors_and_pages_are_bounded() {
+    let mut rig = rig(Limits::default());
+    submit(&mut rig, 1, Options { hold: true, ..Options::default() });
+    for number in 2..6 {
+        submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member() });
+        run(&mut rig, number, true, vec![0; 900_000]);
+    }
+    rig.apply(Command::CloseBatch(id(1)));
+    let fence = rig.assign_one(1, "w", 1);
+    let mut request = ReadInputs::new(id(1), Some(fence));
+    assert_eq!(read(&rig, request).unwrap().inputs.len(), 2);
+    assert_eq!(read(&rig, ReadInputs::new(id(1), Some(Fence(0)))), Err(Code::StaleFence));
+    let batch = Filter { batch: Some(id(1)), limit: 1, ..Filter::default() };
+    let after = rig.machine.page(&batch).next;
+    rig.apply(Command::PurgeJob(vec![id(2)]));
+    assert_eq!(rig.machine.page(&Filter { after, ..batch }).jobs[0].id, id(3));
+    assert_eq!(read(&rig, request), Err(Code::FailedPrecondition));
+    request.partial = true;
+    let page = read(&rig, request).unwrap();
+    assert_eq!((page.purged, page.inputs[0].id), (1, id(3)));
+}
+
+#[test]
+fn cron_records_outcomes_and_runs_its_failure_command() {
+    let mut rig = rig(Limits::default());
+    let name = CronName::new("backup").unwrap();
+    let options = Options { on_failure: Some(Arc::new("./notify".into())), ..Options::default() };
+    let new = NewCron { options: Options::shared(options), ..cron("backup", Missed::Skip) };
+    let (cron, next_ms, placing) = (Arc::new(new), Some(Millis(1 << 40)), Placing::default());
+    rig.apply(Command::AddCron(AddCron { cron, next_ms, placing }));
+    rig.submit_commands([9]);
+    for (number, completed, failures) in [(1, false, 1), (2, false, 2), (3, true, 0)] {
+        rig.apply(Command::ChangeCron(name.clone(), CronChange::Trigger(id(number)), None));
+        run(&mut rig, number, completed, "disk full\n");
+        restore(&mut rig);
+        let outcome = rig.machine.crons().get(&name).unwrap().view(false).last_outcome().unwrap();
+        assert_eq!((outcome.job, outcome.failures), (id(number), failures));
+    }
+    let history = listed(&rig, Filter { cron: Some(name), ..Filter::default() });
+    assert_eq!((&history[..3], history.len()), (&[id(1), id(2), id(3)][..], 5));
+    let handler = rig.machine.view(history[3]).unwrap();
+    let words = ["/bin/sh", "-c", "./notify"].map(String::from);
+    assert_eq!(handler.body, Some(Body::Command(words.into())));
+    let options = handler.options.unwrap();
+    let stdin = options.setup.as_ref().unwrap().stdin.clone().unwrap();
+    assert!(stdin.ends_with(b"of cron backup failed: exit code 1\n\ndisk full\n"));
+    // The failure command has no outcome of its own, and no caller can claim to be a cron.
+    rig.apply(Command::CancelJob(vec![history[3]]));
+    let cron = rig.machine.crons().after(None).next().unwrap().view(false);
+    assert_eq!(cron.last_outcome().unwrap().job, id(3));
+    let forged = Options { cron: options.cron.clone(), ..Options::default() };
+    assert!(matches!(submit(&mut rig, 8, forged), SubmitOutcome::Invalid(_)));
+}
+
+#[test]
+fn failure_command_gets_the_end_of_a_long_output_with_a_notice() {
+    let omitted = |bytes| {
+        format!("[raftq: the first {bytes} bytes are left out; see: raftq logs {}]\n", id(1))
+    };
+    let truncated = String::from("[raftq: only a part of the output was kept]\n");
+    for (limit, start, kept, notice) in [
+        (1 << 20, "", 16_384, String::new()),
+        (1 << 20, "a", 16_384, omitted(1)),
+        (1 << 20, "é", 16_383, omitted(2)),
+        (1024, "a", 1024, truncated),
+    ] {
+        let mut rig = rig(Limits::default());
+        let name = CronName::new("backup").unwrap();
+        let on_failure = Some(Arc::new("./notify".into()));
+        let options = Options { on_failure, keep_output: Some(limit), ..Options::default() };
+        let new = NewCron { options: Options::shared(options), ..cron("backup", Missed::Skip) };
+        let (cron, next_ms, placing) = (Arc::new(new), Some(Millis(1 << 40)), Placing::default());
+        rig.apply(Command::AddCron(AddCron { cron, next_ms, placing }));
+        rig.apply(Command::ChangeCron(name.clone(), CronChange::Trigger(id(1)), None));
+        let end = "z".repeat(kept);
+        run(&mut rig, 1, false, format!("{start}{end}"));
+        restore(&mut rig);
+        let history = listed(&rig, Filter { cron: Some(name), ..Filter::default() });
+        let handler = history.into_iter().find(|job| *job != id(1)).unwrap();
+        let options = rig.machine.view(handler).unwrap().options.unwrap();
+        let stdin = options.setup.as_ref().unwrap().stdin.clone().unwrap();
+        assert!(stdin.ends_with(format!("exit code 1\n\n{notice}{end}").as_bytes()), "{notice}");
+    }
+}

@@ -1,0 +1,317 @@
+//! Retention: which jobs are purged, when, and which ids are remembered.
+
+use crate::jobs::command::{CancelOutcome, Command, Limits, SubmitOutcome, UpdateOutcome};
+use crate::jobs::job::Status;
+use crate::jobs::queue_rules::{QueueChange, RULE_KEEPS_MS, Retain};
+use crate::queue::job::{ENDING_BYTES, weight};
+use crate::queue::machine::Machine;
+use crate::queue::snapshot::restore::Restore;
+use crate::queue::tests::support::{Rig, command, id, payload, queue, registration, update};
+use crate::types::{Fence, Millis};
+
+fn limits() -> Limits {
+    Limits { finished_age_ms_max: 10_000, id_kept_ms: 5_000, ..Limits::default() }
+}
+
+/// Submits a payload and cancels it, so that it is finished.
+fn finish(rig: &mut Rig, number: u64, bytes: &'static [u8]) {
+    assert_eq!(rig.submit(payload(number, "q", bytes)), SubmitOutcome::Created);
+    assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
+}
+
+fn kept(rig: &Rig, numbers: std::ops::RangeInclusive<u64>) -> Vec<u64> {
+    numbers.filter(|number| rig.machine.job(id(*number)).is_some()).collect()
+}
+
+#[test]
+fn finished_beyond_count_are_forgotten_oldest_ending_first() {
+    let mut rig = Rig::with_limits(Limits { finished_count_max: 2, ..limits() });
+    rig.submit_commands(1..=4);
+    for number in [3, 1, 4, 2] {
+        rig.cancel(number);
+    }
+    assert_eq!(kept(&rig, 1..=4), [2, 4]);
+    assert_eq!(rig.machine.counts().forgotten, 2);
+}
+
+#[test]
+fn finished_beyond_bytes_are_forgotten_whatever_the_count() {
+    let told = ENDING_BYTES + "cancelled while it waited".len() as u64;
+    let limits =
+        Limits { finished_bytes_max: 2 * (weight(&payload(1, "q", b"1234")) + told), ..limits() };
+    let mut rig = Rig::with_limits(limits);
+    for number in 1..=3 {
+        finish(&mut rig, number, b"1234");
+    }
+    assert_eq!(kept(&rig, 1..=3), [2, 3]);
+    finish(&mut rig, 4, b"12345");
+    assert_eq!(kept(&rig, 1..=4), [4]);
+}
+
+#[test]
+fn finished_take_at_most_half_of_all_room() {
+    let limits = Limits { resident_bytes_max: 4_000, id_kept_ms: 0, ..Limits::default() };
+    let mut rig = Rig::with_limits(limits);
+    for number in 1..=40 {
+        finish(&mut rig, number, b"1234");
+        assert!(rig.machine.counts().finished_bytes <= 2_000);
+    }
+    assert!(rig.machine.counts().cancelled > 1);
+}
+
+#[test]
+fn finished_beyond_age_are_forgotten_with_the_next_entry() {
+    let mut rig = Rig::with_limits(limits());
+    finish(&mut rig, 1, b"");
+    rig.now += 10_000;
+    rig.submit_commands([2]);
+    assert_eq!(kept(&rig, 1..=2), [1, 2], "at the limit it is kept");
+    rig.now += 1;
+    rig.submit_commands([3]);
+    assert_eq!(kept(&rig, 1..=3), [2, 3], "what waits has no age");
+}
+
+#[test]
+fn forgotten_id_is_known_until_it_expires() {
+    let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..limits() });
+    finish(&mut rig, 1, b"a");
+    assert!(rig.machine.job(id(1)).is_none() && rig.machine.is_known(id(1)));
+    assert_eq!(rig.submit(payload(1, "q", b"a")), SubmitOutcome::Known);
+    assert_eq!(rig.submit(payload(1, "q", b"b")), SubmitOutcome::AlreadyExists);
+    assert_eq!(rig.cancel(1), CancelOutcome::NotFound);
+    assert_eq!(rig.report(update(1, Fence(1), true)), UpdateOutcome::NotFound);
+    rig.now += 4_999;
+    assert_eq!(rig.submit(payload(1, "q", b"a")), SubmitOutcome::Known);
+    rig.now += 1;
+    // The id is still known during the entry that expires it.
+    assert_eq!(rig.submit(payload(1, "q", b"a")), SubmitOutcome::Known);
+    assert!(!rig.machine.is_known(id(1)));
+    assert_eq!(rig.submit(payload(1, "q", b"a")), SubmitOutcome::Created);
+}
+
+#[test]
+fn forgotten_ids_weigh_until_they_expire() {
+    let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..limits() });
+    assert_eq!(rig.machine.counts().resident_bytes, 0);
+    finish(&mut rig, 1, b"a");
+    assert!(rig.machine.counts().resident_bytes > 0);
+    rig.now += 5_000;
+    rig.apply(Command::WorkerLost(vec![]));
+    assert_eq!(rig.machine.counts().resident_bytes, 0);
+}
+
+#[test]
+fn lowered_limit_takes_effect_over_the_entries_that_follow() {
+    let mut rig = Rig::with_limits(limits());
+    rig.submit_commands(1..=300);
+    rig.apply(Command::CancelJob((1..=300).map(id).collect()));
+    rig.apply(Command::SetLimits(Limits { finished_count_max: 0, ..limits() }));
+    let left = rig.machine.counts().cancelled;
+    assert!((1..300).contains(&left), "bounded work in one entry: {left} left");
+    for _ in 0..5 {
+        rig.apply(Command::WorkerLost(vec![]));
+    }
+    assert_eq!(rig.machine.counts().cancelled, 0);
+}
+
+#[test]
+fn forgetting_keeps_up_with_large_entries() {
+    let mut rig = Rig::with_limits(Limits { finished_count_max: 10, ..limits() });
+    for round in 0..4u64 {
+        let numbers = round * 500 + 1..=round * 500 + 500;
+        rig.apply(Command::SubmitJob(numbers.clone().map(command).collect()));
+        rig.apply(Command::CancelJob(numbers.map(id).collect()));
+        assert_eq!(rig.machine.counts().of(Status::Cancelled), 10);
+        rig.now += 6_000;
+    }
+    assert!(rig.machine.counts().forgotten <= 1_000);
+}
+
+fn retain(rig: &mut Rig, name: &str, rule: Option<Retain>) {
+    rig.apply(Command::ChangeQueue(queue(name), QueueChange::Retain(rule)));
+}
+
+fn by_count(count: u64) -> Option<Retain> {
+    Some(Retain { count: Some(count), ..Retain::default() })
+}
+
+/// Advances the clock, as the leader's ticks do, until no work is due.
+fn settle(rig: &mut Rig) -> usize {
+    let mut ticks = 0;
+    while rig.machine.next_wake_ms().is_some_and(|at| at <= Millis(rig.now)) {
+        rig.apply(Command::Tick);
+        ticks += 1;
+        assert!(ticks < 10_000, "it never settles");
+    }
+    ticks
+}
+
+fn restored(machine: &Machine) -> Machine {
+    let mut restore = Restore::new();
+    machine.records().for_each(|record| restore.push(&record).unwrap());
+    restore.finish().unwrap()
+}
+
+#[test]
+fn rule_of_a_queue_forgets_by_count_and_leaves_other_queues_alone() {
+    let mut rig = Rig::new();
+    for number in 1..=6 {
+        assert_eq!(
+            rig.submit(payload(number, if number % 2 == 0 { "a" } else { "b" }, b"")),
+            SubmitOutcome::Created
+        );
+        assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
+    }
+    retain(&mut rig, "a", by_count(1));
+    settle(&mut rig);
+    assert_eq!(kept(&rig, 1..=6), [1, 2, 3, 4, 5, 6], "somebody may wait for their ends");
+    rig.now = rig.machine.next_wake_ms().unwrap().0;
+    settle(&mut rig);
+    assert_eq!(kept(&rig, 1..=6), [1, 3, 5, 6]);
+    for number in [8, 10] {
+        finish(&mut rig, number, b"");
+        assert_eq!(rig.submit(payload(number + 100, "a", b"")), SubmitOutcome::Created);
+        assert_eq!(rig.cancel(number + 100), CancelOutcome::Cancelled);
+    }
+    rig.now += RULE_KEEPS_MS + 1;
+    settle(&mut rig);
+    assert_eq!(kept(&rig, 1..=200), [1, 3, 5, 8, 10, 110]);
+    retain(&mut rig, "a", None);
+    assert!(rig.machine.rules(&queue("a")).is_none());
+}
+
+#[test]
+fn rule_by_age_takes_effect_when_its_time_comes_and_nothing_else_happens() {
+    let mut rig = Rig::new();
+    let rule = Retain { age_ms: Some(5_000), ..Retain::default() };
+    retain(&mut rig, "q", Some(rule));
+    finish(&mut rig, 1, b"");
+    rig.now += 2_000;
+    finish(&mut rig, 2, b"");
+    let due = rig.machine.next_wake_ms().unwrap();
+    assert_eq!(due, Millis(1_000 + 5_001), "a tick will come then");
+    rig.now = due.0 - 1;
+    rig.apply(Command::Tick);
+    assert_eq!(kept(&rig, 1..=2), [1, 2]);
+    rig.now = due.0;
+    assert_eq!((settle(&mut rig), kept(&rig, 1..=2)), (1, vec![2]));
+    rig.now += 2_000;
+    assert_eq!((settle(&mut rig), kept(&rig, 1..=2)), (1, vec![]));
+    assert_eq!(rig.machine.next_wake_ms(), None);
+}
+
+#[test]
+fn limits_of_the_cluster_hold_where_they_keep_less() {
+    let mut rig = Rig::with_limits(Limits { finished_count_max: 2, ..limits() });
+    retain(&mut rig, "q", by_count(100));
+    for number in 1..=5 {
+        finish(&mut rig, number, b"");
+    }
+    assert_eq!(kept(&rig, 1..=5), [4, 5]);
+}
+
+#[test]
+fn retention_rule_is_applied_in_bounded_steps() {
+    let mut rig = Rig::new();
+    let mut now = rig.now;
+    for round in 0..4u64 {
+        let numbers: Vec<u64> = (round * 500 + 1..=round * 500 + 500).collect();
+        rig.apply(Command::SubmitJob(numbers.iter().map(|it| command(*it)).collect()));
+        rig.apply(Command::CancelJob(numbers.iter().map(|it| id(*it)).collect()));
+        now += 10;
+        rig.now = now;
+    }
+    rig.now += RULE_KEEPS_MS;
+    retain(&mut rig, "default", by_count(3));
+    let left = rig.machine.counts().cancelled;
+    assert!(left > 1_900, "bounded work in one entry: {left} left");
+    // A restored machine must continue identically.
+    let mut other = Rig { machine: restored(&rig.machine), ..Rig::new() };
+    other.now = rig.now;
+    assert!(settle(&mut rig) > 20);
+    settle(&mut other);
+    assert_eq!(rig.machine.digest(), other.machine.digest());
+    assert_eq!(kept(&rig, 1..=2_000), [1_998, 1_999, 2_000]);
+}
+
+/// A finished job in the naive model.
+#[derive(Clone, Copy)]
+struct Past {
+    number: u64,
+    queue: usize,
+    at: u64,
+    is_dead: bool,
+}
+
+/// Keeps the finished jobs that the rules retain at `now`, in finish order.
+fn model(past: &mut Vec<Past>, rules: &[Option<Retain>; 2], now: u64) {
+    for (queue, rule) in rules.iter().enumerate() {
+        let Some(rule) = rule else { continue };
+        for (is_dead, count, age_ms) in
+            [(false, rule.count, rule.age_ms), (true, rule.dead_count, rule.dead_age_ms)]
+        {
+            let of = |it: &&Past| it.queue == queue && it.is_dead == is_dead;
+            let all: Vec<u64> = past.iter().filter(of).map(|it| it.number).collect();
+            let first = count.map_or(0, |count| {
+                all.len().saturating_sub(usize::try_from(count).unwrap_or(usize::MAX))
+            });
+            past.retain(|it| {
+                let is_of = it.queue == queue && it.is_dead == is_dead;
+                let is_old = age_ms.is_some_and(|age| now - it.at > age);
+                let is_young = now - it.at <= RULE_KEEPS_MS;
+                !is_of || is_young || !is_old && !all[..first].contains(&it.number)
+            });
+        }
+    }
+}
+
+#[test]
+fn rules_keep_what_a_naive_model_keeps() {
+    for seed in 0..60 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut rig = Rig::new();
+        rig.register_commands("w", 4);
+        let queues = vec![queue("a"), queue("b")];
+        let serves = crate::jobs::job::Serves::Payloads(queues);
+        rig.register(registration("p", 1, 4, serves));
+        let (mut past, mut rules): (Vec<Past>, [Option<Retain>; 2]) = (Vec::new(), [None, None]);
+        for number in 1..=120 {
+            rig.now += rng.u64(0..800);
+            let at = usize::from(rng.bool());
+            match rng.u32(0..12) {
+                0 => {
+                    let draw = |rng: &mut fastrand::Rng, most| rng.bool().then(|| rng.u64(0..most));
+                    let rule = Retain {
+                        count: draw(&mut rng, 6),
+                        age_ms: draw(&mut rng, 15_000),
+                        dead_count: draw(&mut rng, 4),
+                        dead_age_ms: draw(&mut rng, 20_000),
+                    };
+                    rules[at] = rule.fault().is_none().then_some(rule);
+                    retain(&mut rig, ["a", "b"][at], rules[at]);
+                }
+                1 => rig.machine = restored(&rig.machine),
+                2 if !past.is_empty() => {
+                    let picked = past.swap_remove(0);
+                    past.sort_by_key(|it| it.number);
+                    rig.apply(Command::PurgeJob(vec![id(picked.number)]));
+                }
+                _ => {
+                    rig.submit(payload(number, ["a", "b"][at], b""));
+                    let is_dead = rng.bool();
+                    if is_dead {
+                        let fence = rig.assign_one(number, "p", 1);
+                        rig.report(update(number, fence, false));
+                    } else {
+                        rig.cancel(number);
+                    }
+                    past.push(Past { number, queue: at, at: rig.now, is_dead });
+                }
+            }
+            settle(&mut rig);
+            model(&mut past, &rules, rig.now);
+            let expected: Vec<u64> = past.iter().map(|it| it.number).collect();
+            assert_eq!(kept(&rig, 1..=120), expected, "seed {seed}, step {number}");
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! What clients read from the state: pages, changes and explanations.
+
+mod changes;
+mod lists;
+mod why;
+mod why_groups;

@@ -1,0 +1,7 @@
+//! Which job starts next and where, under the rules of queues and groups.
+
+mod group_properties;
+pub(super) mod groups;
+mod last_slot;
+mod queues;
+mod scheduling;

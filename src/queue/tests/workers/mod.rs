@@ -1,0 +1,6 @@
+//! Workers, and what happens to their attempts when they stop or are lost.
+
+mod registration;
+mod stopping_slots;
+mod suspects;
+mod worker_controls;

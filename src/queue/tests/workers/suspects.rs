@@ -1,0 +1,263 @@
+//! The isolation of jobs whose worker has died twice.
+
+use crate::jobs::command::{Command, Limits, Registration, Stamped};
+use crate::jobs::groups::GroupRuleChange;
+use crate::jobs::job::{NewJob, Serves, Status};
+use crate::jobs::options::{Options, Tags};
+use crate::jobs::queue_rules::QueueChange;
+use crate::queue::scheduler::{Proposed, schedule};
+use crate::queue::tests::formats::level::raise;
+use crate::queue::tests::properties::{records, restored};
+use crate::queue::tests::scheduler::groups::{NONE, member, with};
+use crate::queue::tests::support::{Rig, id, pair, queue, registration, worker};
+use crate::replica::leader::crash_attribution::{deaths_of, spared};
+use crate::types::{Incarnation, Level, Millis, Tag};
+
+/// Creates a rig with the worker `w`, which has the tag `t`.
+fn rig(level: Level, slots: u32) -> Rig {
+    let mut rig = Rig::new();
+    raise(&mut rig, level);
+    rig.register(Registration { tags: tag("t"), ..registration("w", 1, slots, Serves::Commands) });
+    rig
+}
+
+fn tag(name: &str) -> Tags {
+    Tags::new([Tag::new(name).unwrap()])
+}
+
+/// Restarts `w` after a crash, with the entries that a leader would propose.
+fn crash(rig: &mut Rig) {
+    let former = rig.machine.worker(&worker("w")).unwrap().clone();
+    if let Some(release) = spared(&rig.machine, &former.id, former.incarnation) {
+        rig.apply(Command::ReleaseJob(release));
+    }
+    let next = registration("w", former.incarnation.0 + 1, former.slots, Serves::Commands);
+    rig.register(Registration { tags: former.tags.clone(), ..next });
+}
+
+/// Submits jobs, and lets `w` crash twice while it runs them.
+fn crash_twice(rig: &mut Rig, jobs: impl IntoIterator<Item = NewJob>) {
+    rig.apply(Command::SubmitJob(jobs.into_iter().collect()));
+    for _ in 0..2 {
+        rig.start();
+        crash(rig);
+    }
+    rig.machine = restored(&records(&rig.machine));
+}
+
+fn plain(number: u64) -> NewJob {
+    member(number, "q", "")
+}
+
+/// Runs jobs 1 to `last`, of which only `culprit` crashes `w`. Returns the number of crashes.
+fn assert_fails_alone(rig: &mut Rig, culprit: u64, last: u64) -> u32 {
+    let mut crashes = 0;
+    while let started @ [_, ..] = &*rig.start() {
+        if started.contains(&culprit) {
+            crash(rig);
+            crashes += 1;
+            rig.machine = restored(&records(&rig.machine));
+        } else {
+            started.iter().for_each(|number| rig.finish(*number, true));
+        }
+    }
+    for number in 1..=last {
+        let expected = if number == culprit { Status::Failed } else { Status::Completed };
+        assert_eq!(rig.machine.job(id(number)).unwrap().status, expected, "job {number}");
+    }
+    crashes
+}
+
+#[test]
+fn job_that_crashes_its_worker_fails_alone() {
+    for culprit in [1, 5, 9] {
+        let mut rig = rig(Level::RESILIENCE, 10);
+        rig.apply(Command::SubmitJob((1..=9).map(plain).collect()));
+        assert_eq!(assert_fails_alone(&mut rig, culprit, 9), 3);
+    }
+}
+
+#[test]
+fn new_culprit_does_not_fail_jobs_that_have_lost_workers_before() {
+    for earlier_deaths in 1..=2 {
+        let mut rig = rig(Level::RESILIENCE, 10);
+        rig.apply(Command::SubmitJob((1..=8).map(plain).collect()));
+        for _ in 0..earlier_deaths {
+            rig.start();
+            crash(&mut rig);
+        }
+        rig.submit(plain(9));
+        assert_eq!(assert_fails_alone(&mut rig, 9, 9), 6 - earlier_deaths);
+    }
+}
+
+#[test]
+fn culprit_in_a_backlog_is_excused_only_once() {
+    let mut rig = rig(Level::RESILIENCE, 4);
+    rig.apply(Command::SubmitJob((1..=40).map(plain).collect()));
+    assert_eq!(assert_fails_alone(&mut rig, 1, 40), 4);
+}
+
+#[test]
+fn job_with_two_attempts_outlives_a_culprit() {
+    let mut rig = rig(Level::RESILIENCE, 10);
+    rig.apply(Command::SetLimits(Limits { attempts_max: 2, ..Limits::default() }));
+    rig.apply(Command::SubmitJob((1..=4).map(plain).collect()));
+    assert_eq!(assert_fails_alone(&mut rig, 2, 4), 3);
+}
+
+#[test]
+fn crash_is_not_an_interruption() {
+    let mut rig = rig(Level::RESILIENCE, 10);
+    crash_twice(&mut rig, [plain(1)]);
+    let options = Options { interruptions: Some(0), ..Options::default() };
+    rig.submit(NewJob { options: Some(options.into()), ..plain(2) });
+    assert_eq!(rig.start().len(), 2);
+    let now = Millis(rig.machine.now().0 + 60_000);
+    rig.machine.apply(rig.machine.applied_index().next(), &Stamped { now, command: Command::Tick });
+    crash(&mut rig);
+    assert_fails_alone(&mut rig, 1, 2);
+}
+
+#[test]
+fn jobs_run_together_again_below_level_8() {
+    let mut rig = rig(Level::GROUPS, 4);
+    crash_twice(&mut rig, (1..=3).map(plain));
+    assert_eq!(rig.start(), [1, 2, 3]);
+}
+
+#[test]
+fn other_jobs_pass_a_waiting_suspect() {
+    for group in ["", "g"] {
+        let mut rig = rig(Level::RESILIENCE, 3);
+        crash_twice(&mut rig, (1..=3).map(|number| member(number, "q", group)));
+        assert_eq!(rig.start(), [1]);
+        rig.submit_to(11, &[group; 5]);
+        assert_eq!(rig.start(), [11, 12]);
+        assert!(rig.reason(2, "crash_suspect").contains("w is already running one"));
+        rig.finish(11, true);
+        assert_eq!(rig.start(), [13]);
+        rig.finish(1, true);
+        assert_eq!(rig.start(), [2], "a suspect keeps its position");
+    }
+}
+
+#[test]
+fn ordered_group_waits_for_its_suspect() {
+    let mut rig = rig(Level::RESILIENCE, 4);
+    rig.set_rule(GroupRuleChange::OrderedLimit(4));
+    crash_twice(&mut rig, [member(1, "q", "a"), member(2, "q", "b"), member(3, "q", "b")]);
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, true);
+    assert_eq!(rig.start(), [2]);
+}
+
+#[test]
+fn each_worker_gets_one_suspect_counting_proposals() {
+    let mut rig = rig(Level::RESILIENCE, 4);
+    crash_twice(&mut rig, (1..=4).map(plain));
+    rig.register_commands("x", 4);
+    let mut proposed = Proposed::default();
+    let round = |proposed: &Proposed, max| schedule(&rig.machine, &|_, _| true, proposed, max);
+    let first = round(&proposed, 1);
+    assert_eq!(first, [pair(1, "x", 1)]);
+    proposed.add(&first, &rig.machine);
+    assert_eq!(round(&proposed, 9), [pair(2, "w", 3)]);
+    proposed.remove(&first);
+    assert_eq!(round(&proposed, 9), [pair(1, "x", 1), pair(2, "w", 3)]);
+}
+
+#[test]
+fn second_suspect_is_not_assigned() {
+    let mut rig = rig(Level::RESILIENCE, 4);
+    crash_twice(&mut rig, (1..=3).map(plain));
+    assert_eq!(rig.assign(vec![pair(1, "w", 3), pair(2, "w", 3)]), 1);
+    rig.machine = restored(&records(&rig.machine));
+    assert_eq!(rig.assign(vec![pair(3, "w", 3)]), 0);
+    assert_eq!(rig.start(), NONE);
+}
+
+#[test]
+fn busy_queue_does_not_lose_the_turn_of_its_suspect() {
+    let mut rig = rig(Level::RESILIENCE, 6);
+    let others = (1..=5).map(|number| member(number, "other", ""));
+    crash_twice(&mut rig, others.chain([plain(6)]));
+    let mut suspect = rig.start()[0];
+    rig.submit_to(101, &[""; 40]);
+    let mut ordinary = rig.start();
+    let mut order = vec![suspect];
+    for _ in 0..2 {
+        rig.finish(ordinary.remove(0), true);
+        ordinary.extend(rig.start());
+        rig.finish(suspect, true);
+        suspect = rig.start()[0];
+        order.push(suspect);
+    }
+    assert!(order.contains(&6), "{order:?}");
+}
+
+#[test]
+fn suspects_are_isolated_in_a_queue_with_many_tags() {
+    let mut rig = rig(Level::RESILIENCE, 8);
+    let tagged =
+        |number, name: &str| with(number, "", Options { tags: tag(name), ..Options::default() });
+    let unserved = (100..140).map(|number| tagged(number, &format!("host{number}")));
+    crash_twice(&mut rig, unserved.chain([plain(1), tagged(2, "t"), tagged(3, "t"), plain(4)]));
+    rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Pause));
+    assert_eq!(rig.start(), NONE);
+    rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Resume));
+    for number in 1..=4 {
+        rig.submit(tagged(10 + number, "t"));
+        assert_eq!(rig.start(), [number, 10 + number]);
+        rig.finish(number, true);
+    }
+}
+
+#[test]
+fn manual_retry_clears_the_suspicion() {
+    let mut rig = rig(Level::RESILIENCE, 4);
+    crash_twice(&mut rig, (1..=2).map(plain));
+    rig.cancel(2);
+    rig.apply(Command::RetryJob(vec![id(2)]));
+    assert_eq!(rig.start().len(), 2);
+}
+
+#[test]
+fn timeout_is_not_a_worker_death() {
+    let mut rig = rig(Level::RESILIENCE, 4);
+    let options = Options { timeout_ms: Some(1), retries: 5, backoff_ms: 0, ..Options::default() };
+    rig.apply(Command::SubmitJob(vec![with(1, "", options.clone()), with(2, "", options)]));
+    for _ in 0..3 {
+        assert_eq!(rig.start(), [1, 2]);
+        // The first expiry ends the attempts, and the second ends the wait for their stop.
+        for _ in 0..2 {
+            rig.pass(60_000);
+            rig.apply(Command::ExpireAttempts([1, 2].map(|it| (id(it), rig.fence(it))).into()));
+        }
+    }
+    assert_eq!(deaths_of(rig.machine.job(id(1)).unwrap()).count, 0);
+}
+
+/// A round without a live worker examines no queue, so it serves as the baseline.
+#[test]
+fn thousands_of_waiting_suspects_do_not_slow_down_a_round() {
+    let mut rig = rig(Level::RESILIENCE, 4096);
+    let jobs = (1..=3000).map(|number| member(number, &format!("q{}", number % 1500), "g"));
+    rig.apply(Command::SubmitJob(jobs.collect()));
+    for incarnation in 1..=2 {
+        rig.assign((1..=3000).map(|number| pair(number, "w", incarnation)).collect());
+        crash(&mut rig);
+    }
+    rig.assign_one(1, "w", 3);
+    let fastest = |alive: bool| {
+        let round = |_| {
+            let start = std::time::Instant::now();
+            let is_alive = |_: &_, _: Incarnation| alive;
+            assert_eq!(schedule(&rig.machine, &is_alive, &Proposed::default(), 4096), []);
+            start.elapsed()
+        };
+        (0..50).map(round).min().unwrap()
+    };
+    let (with_worker, without_worker) = (fastest(true), fastest(false));
+    assert!(with_worker < without_worker * 20, "{with_worker:?} against {without_worker:?}");
+}
