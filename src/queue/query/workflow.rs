@@ -240,7 +240,7 @@ mod tests {
     use crate::jobs::job::Verdict;
     use crate::jobs::next_step::NextStep;
     use crate::jobs::options::Options;
-    use crate::queue::apply::leases::tests::{Rig, id};
+    use crate::queue::tests::workers::leases::{Rig, id};
 
     fn task(name: &str, after: &[u8]) -> Options {
         let after = JobIds::new(after.iter().copied().map(id));

@@ -16,4 +16,4 @@ mod reads;
 mod scheduler;
 mod support;
 mod tokens;
-mod workers;
+pub(super) mod workers;

@@ -7,9 +7,6 @@
 //! - No job starts in the queues of a running operation.
 //! - Dependents and callbacks are not notified while an operation is partly applied.
 
-#[cfg(test)]
-mod tests;
-
 use std::sync::Arc;
 
 use crate::jobs::access::{By, Role};

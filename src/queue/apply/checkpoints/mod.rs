@@ -1,8 +1,5 @@
 //! Saves, claims and discards checkpoints, from [`crate::types::Level::RESILIENCE`] on.
 
-#[cfg(test)]
-mod tests;
-
 use crate::jobs::checkpoints::limits::{totals_fault, used_twice};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, other_kind};

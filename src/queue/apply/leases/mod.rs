@@ -6,8 +6,6 @@
 //! attempt, the new incarnation *adopts* it. The log orders these events; only the first counts.
 
 mod late_reports;
-#[cfg(test)]
-pub(in crate::queue) mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

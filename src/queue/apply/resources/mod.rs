@@ -3,9 +3,6 @@
 //! A job that needs more than one slot, or any resource, is *sized*. Its attempt keeps its grant
 //! for as long as its process may run: while it is running, detached or stopping.
 
-#[cfg(test)]
-mod tests;
-
 use crate::jobs::job::{NewJob, PAST_MAX};
 use crate::jobs::resources::{AttemptUsage, JobUsage, Resources, Size, Usage, WorkerResources};
 use crate::queue::index::resources::{Allocations, Grant, Room};

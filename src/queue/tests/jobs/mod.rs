@@ -2,6 +2,8 @@
 
 mod after;
 mod atomic;
+mod bulk;
+mod checkpoints;
 mod commands;
 mod cycles;
 mod next_step;

@@ -4,4 +4,5 @@ mod group_properties;
 pub(super) mod groups;
 mod last_slot;
 mod queues;
+mod resources;
 mod scheduling;

@@ -1,19 +1,19 @@
 //! Tests of long leases, at-most-once jobs and late reports.
 
-use super::*;
 use crate::jobs::command::{
     Command, Outcome, Pair, Registration, Release, Stamped, StatusUpdate, UpdateOutcome,
 };
 use crate::jobs::command_setup::Setup;
-use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Serves, Verdict};
-use crate::jobs::lease::ProcessId;
+use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Serves, Status, Verdict};
+use crate::jobs::lease::{ForgetOutcome, Lease, ProcessClaim, ProcessId};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::resources::Resources;
 use crate::queue::codec;
+use crate::queue::machine::Machine;
 use crate::queue::snapshot::rebase::Rebase;
 use crate::queue::snapshot::restore::Restore;
-use crate::types::{Incarnation, Level, QueueName};
+use crate::types::{Fence, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
 
 const MINUTE_MS: u64 = 60_000;
 

@@ -1,16 +1,17 @@
 //! Tests of bulk operations.
 
-use super::*;
-use crate::jobs::bulk::OperationId;
+use crate::jobs::access::By;
+use crate::jobs::bulk::{Action, BulkOutcome, OperationId, Rejection, RunStaged, Stage};
 use crate::jobs::command::{Command, Outcome, Pair, Registration, Stamped};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob, Serves, Status};
 use crate::jobs::options::{Options, Tags};
 use crate::queue::codec;
 use crate::queue::digest::Fold;
+use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::snapshot::restore::Restore;
-use crate::types::{Incarnation, Index, Level, Millis, WorkerId};
+use crate::types::{Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
 
 /// Returns an id whose order is unrelated to `number`.
 fn id(number: u64) -> JobId {

@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 
-use super::*;
 use crate::jobs::checkpoints::limits::{
     CHECKPOINTS_MAX, JOB_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX,
 };
+use crate::jobs::checkpoints::outcome::CheckpointOutcome;
+use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Limits, Outcome, RetryOutcome};
 use crate::jobs::job::{Status, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
-use crate::queue::apply::leases::tests::{Rig, id};
+use crate::queue::tests::workers::leases::{Rig, id};
 
 fn running(retries: u32) -> Rig {
     Rig::running(None, [Options { retries, backoff_ms: 0, ..Options::default() }])
