@@ -220,4 +220,20 @@ impl Machine {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+    use crate::jobs::command::Command;
+    use crate::queue::tests::rig::Rig;
+    use crate::types::Level;
+
+    #[test]
+    fn steps_are_bounded() {
+        let mut rig = Rig::restoring(Level::RESILIENCE);
+        rig.submit_commands([1]);
+        rig.cancel(1);
+        for offset_ms in 1..100 {
+            rig.apply(Command::ChangeClock(ClockChange::Offset(offset_ms)));
+        }
+        assert_eq!(rig.machine.calendar.steps.len(), STEPS_MAX);
+    }
+}

@@ -313,34 +313,27 @@ impl CycleSearch {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::jobs::command::{Command, Stamped, SubmitOutcome};
+    use crate::jobs::command::{Command, SubmitOutcome};
     use crate::jobs::dependencies::JobIds;
-    use crate::jobs::job::{Body, NewJob};
+    use crate::jobs::job::NewJob;
     use crate::jobs::options::Options;
     use crate::queue::apply::entry_jobs::EntryJobs;
-    use crate::types::{Millis, QueueName};
-
-    fn id(number: u64) -> JobId {
-        JobId::new(Millis(number), 7)
-    }
+    use crate::queue::tests::builders::{command_with, id};
+    use crate::queue::tests::rig::Rig;
 
     fn job(number: u64, batch: Option<u64>, after: &[u64]) -> NewJob {
         let after = JobIds::new(after.iter().copied().map(id));
         let (batch, hold) = (batch.map(id), number == 1);
-        let options = Options::shared(Options { batch, after, hold, ..Options::default() });
-        let body = Body::Command(["true".to_owned()].into());
-        NewJob { id: id(number), queue: QueueName::default(), body, options }
+        command_with(number, Options { batch, after, hold, ..Options::default() })
     }
 
     #[test]
     fn entry_looks_up_each_job_that_waits_once() {
-        let mut machine = Machine::new();
+        let mut rig = Rig::new().unchecked();
         let waiting = (10..3_010).map(|number| job(number, None, &[1]));
         let jobs =
             [job(1, None, &[]), job(2, None, &[]), job(3, None, &[2])].into_iter().chain(waiting);
-        let command = Command::SubmitJob(jobs.collect());
-        machine.apply(machine.applied_index().next(), &Stamped { now: Millis(1), command });
+        rig.apply(Command::SubmitJob(jobs.collect()));
         // Alternate between a job that needs a search and one that changes the graph.
         let new = |number| match number % 2 {
             0 => job(number, Some(1), &[3]),
@@ -349,9 +342,9 @@ mod tests {
         let entry: Vec<NewJob> = (5_000..6_000).map(new).collect();
         let (together, mut events) = (EntryJobs::new(&entry), Vec::new());
         for job in &entry {
-            assert_eq!(machine.submit(job, &together, &mut events), SubmitOutcome::Created);
+            assert_eq!(rig.machine.submit(job, &together, &mut events), SubmitOutcome::Created);
         }
-        let ways = machine.dependencies.ways.as_ref().unwrap();
+        let ways = rig.machine.dependencies.ways.as_ref().unwrap();
         assert_eq!(ways.searches, 1);
         // The first job needed only a walk. One more waiter was added before the next job was
         // searched.

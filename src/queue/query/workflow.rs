@@ -235,55 +235,6 @@ impl Stage<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::command::Command;
-    use crate::jobs::dependencies::{AfterFailed, JobIds};
-    use crate::jobs::job::Verdict;
-    use crate::jobs::next_step::NextStep;
-    use crate::jobs::options::Options;
-    use crate::queue::tests::workers::leases::{Rig, id};
-
-    fn task(name: &str, after: &[u8]) -> Options {
-        let after = JobIds::new(after.iter().copied().map(id));
-        let mut options = Options { after, ..Options::default() };
-        options.meta.insert("task", name);
-        options
-    }
-
-    fn finish(rig: &mut Rig, number: u8, completed: bool) {
-        rig.assign(number);
-        let verdict = Verdict { completed, ..Verdict::failed(format!("error {number}")) };
-        assert!(rig.report(number, verdict, NextStep::Usual));
-    }
-
-    #[test]
-    fn every_job_leads_to_the_same_stages_and_first_failure() {
-        let mut rig = Rig::running(None, []);
-        rig.submit(1, task("split", &[]));
-        rig.submit(
-            2,
-            Options { hold: true, after_failed: Some(AfterFailed::Fail), ..task("join", &[]) },
-        );
-        for number in 3..=5 {
-            rig.submit(number, Options { batch: Some(id(2)), ..task("work", &[1]) });
-        }
-        rig.submit(6, task("publish", &[1, 2]));
-        rig.submit(7, task("unrelated", &[]));
-        rig.apply(Command::CloseBatch(id(2)));
-        for (number, completed) in [(1, true), (3, true), (5, false), (4, false)] {
-            finish(&mut rig, number, completed);
-        }
-        for number in 1..=6 {
-            let workflow = rig.0.workflow(id(number)).unwrap().summary();
-            let stages = workflow.stages.iter();
-            let stages: Vec<_> =
-                stages.map(|it| (&*it.name, it.counts.total(), &*it.after)).collect();
-            let (split, work) = (("split", 1, &[][..]), ("work", 3, &[0][..]));
-            assert_eq!(stages, [split, work, ("join", 1, &[1]), ("publish", 1, &[0, 2])]);
-            assert_eq!(workflow.first_failure.unwrap().error, "error 5");
-            assert_eq!(workflow.retryable, [2, 4, 5, 6].map(id));
-        }
-        assert_eq!(rig.0.workflow(id(7)).unwrap().summary().unfinished, [id(7)]);
-    }
 
     #[test]
     fn a_cycle_ends_the_search_for_depths() {

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use super::crons::{add, change, cron, fire, view};
-use super::properties::{records, restored};
-use super::support::{Rig, pair, queue, verdict};
 use crate::jobs::command::{Command, Fired, Pair, StatusUpdate};
 use crate::jobs::cron::{CronChange, Missed, NewCron};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::queue::query::list::Filter;
-use crate::queue::tests::formats::level::raise;
+use crate::queue::tests::builders::{pair, queue, verdict};
+use crate::queue::tests::crons::{add, change, cron, fire, view};
+use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{JobId, Level, Millis, UniqueKey};
 use crate::wire::crons::LIST_CRONS_MAX;
 use crate::wire::message::Reply;
@@ -20,8 +19,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// Creates the cron `c`, which has a failure command.
 fn rig(level: Level, options: Options) -> Rig {
-    let mut rig = Rig::new();
-    raise(&mut rig, level);
+    let mut rig = Rig::at(level);
     rig.register_commands("w", 8);
     let on_failure = Some(Arc::new("./notify".into()));
     let options = Options::shared(Options { on_failure, ..options });
@@ -42,7 +40,7 @@ fn slot(rig: &mut Rig, next_in_ms: u64) -> Option<JobId> {
     let at = view(rig, "c").next_ms.unwrap().0;
     rig.now = at;
     let fired = fire(rig, "c", at, at + next_in_ms);
-    assert_eq!(restored(&records(&rig.machine)), rig.machine);
+    assert_eq!(restored(&rig.machine), rig.machine);
     if let Fired::Submitted(job) = fired { Some(job) } else { None }
 }
 
@@ -167,7 +165,7 @@ fn last_success_survives_an_upgrade_and_a_failure() {
     let mut rig = rig(Level::GROUPS, Options::default());
     let job = slot(&mut rig, 10_000).unwrap();
     run(&mut rig, job, true);
-    raise(&mut rig, Level::RESILIENCE);
+    rig.raise(Level::RESILIENCE);
     let job = slot(&mut rig, 10_000).unwrap();
     run(&mut rig, job, false);
     assert_eq!(view(&rig, "c").last_success_ms(), Some(Millis(10_000)));

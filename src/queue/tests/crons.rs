@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use super::support::{Rig, id, queue};
 use crate::jobs::command::{
     AddCron, Command, CronAddOutcome, CronChangeOutcome, CronFire, Fired, Limits, Outcome,
     SubmitOutcome,
@@ -15,7 +14,8 @@ use crate::jobs::cron::{
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
-use crate::queue::tests::formats::level::{raise, restore};
+use crate::queue::tests::builders::{id, queue};
+use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{CronName, Index, JobId, Level, Millis};
 
 fn name(text: &str) -> CronName {
@@ -257,13 +257,10 @@ fn rejected_slot_records_its_reason() {
 
 #[test]
 fn crons_are_bounded_in_number_and_in_bytes() {
-    let mut machine = crate::queue::machine::Machine::new();
+    let mut rig = Rig::new().unchecked();
     let mut outcome = |number: usize| {
         let cron = Arc::new(cron(&format!("c{number}"), Missed::Skip));
-        let command =
-            Command::AddCron(AddCron { cron, next_ms: None, placing: Placing::default() });
-        let stamped = crate::jobs::command::Stamped { now: Millis(1), command };
-        machine.apply(machine.applied_index().next(), &stamped).outcome
+        rig.apply(Command::AddCron(AddCron { cron, next_ms: None, placing: Placing::default() }))
     };
     for number in 0..CRONS_MAX {
         assert_eq!(outcome(number), Outcome::CronAdded(CronAddOutcome::Created { next_ms: None }));
@@ -330,8 +327,7 @@ fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
     let replaced = |next: Option<u64>| {
         Outcome::CronAdded(CronAddOutcome::Replaced { next_ms: next.map(Millis) })
     };
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::CORRECTIONS);
+    let mut rig = Rig::at(Level::CORRECTIONS);
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     assert_eq!(replace(&mut rig, every("10s"), 12_000), replaced(Some(11_000)), "the same beat");
     rig.now = 11_000;
@@ -358,7 +354,7 @@ fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
     assert_eq!(replace(&mut rig, large, 15_000), Outcome::CronAdded(CronAddOutcome::Exhausted));
     let view = view(&rig, "c");
     assert_eq!((&*view.spec, view.fired, view.paused_ms), ("@every 3s", 1, Some(Millis(11_000))));
-    assert_eq!(restore(rig.machine.records()).unwrap(), rig.machine);
+    assert_eq!(restored(&rig.machine), rig.machine);
 }
 
 #[test]
@@ -367,8 +363,7 @@ fn lost_slots_stay_in_the_note_from_their_level_on() {
         (Level::COMMANDS, "missed 1"),
         (Level::CORRECTIONS, "missed 1, last 21000; refused 1, last 11000"),
     ] {
-        let mut rig = Rig::new();
-        raise(&mut rig, level);
+        let mut rig = Rig::at(level);
         add(&mut rig, cron("c", Missed::Skip), 11_000);
         rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Drain));
         rig.now = 11_000;
@@ -377,7 +372,7 @@ fn lost_slots_stay_in_the_note_from_their_level_on() {
         rig.now = 85_000;
         assert_eq!(count(&fire_due(&mut rig, "c")), 6);
         assert_eq!(view(&rig, "c").note(|at| at.0.to_string()), note);
-        assert_eq!(restore(rig.machine.records()).unwrap(), rig.machine);
+        assert_eq!(restored(&rig.machine), rig.machine);
     }
 }
 

@@ -1,4 +1,6 @@
-//! The queue state machine: commands and their outcomes, properties, scheduling and images.
+//! Tests of the state machine, which drive it through [`rig::Rig`].
+//!
+//! A test stays in the file of its module only if it needs that module's private items.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -7,13 +9,15 @@
     reason = "tests panic on anything unexpected, and one of them measures real time"
 )]
 
+pub(super) mod builders;
+mod calendar;
 mod cron_alerts;
 mod crons;
 mod formats;
 mod jobs;
 mod properties;
 mod reads;
+pub(super) mod rig;
 mod scheduler;
-mod support;
 mod tokens;
-pub(super) mod workers;
+mod workers;

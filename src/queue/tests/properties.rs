@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::support::{id, queue, verdict, worker};
 use crate::jobs::command::{
     AddCron, Command, CronFire, Event, Limits, Outcome, Pair, Registration, Release, RetryOutcome,
     Stamped, StatusUpdate,
@@ -26,7 +25,8 @@ use crate::queue::index::ready_lines::Class;
 use crate::queue::job::Job;
 use crate::queue::machine::{Applied, Machine};
 use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::snapshot::restore::Restore;
+use crate::queue::tests::builders::{id, queue, tags, verdict, worker};
+use crate::queue::tests::rig::{records, restored};
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Millis, QueueName, Tag, UniqueKey,
     WorkerId,
@@ -249,7 +249,6 @@ fn tied(number: u64, asks: u8) -> Options {
 /// Generates either no options or one of each kind.
 fn options(asks: u8) -> Options {
     let none = Options::default();
-    let tags = |names: &[&str]| Tags::new(names.iter().map(|name| Tag::new(name).unwrap()));
     match asks {
         1 => Options { priority: 9, retries: 1, backoff_ms: 300, ..none },
         2 => Options { priority: 1, delay_ms: Some(700), tags: tags(&["gpu"]), ..none },
@@ -416,16 +415,6 @@ pub(crate) fn run(machine: &mut Machine, ops: &[Op], see: &mut See<'_>) {
 
 fn is_put_off(job: &Arc<Job>) -> bool {
     job.extra.as_ref().is_some_and(|extra| extra.put_off > 0)
-}
-
-pub(crate) fn records(machine: &Machine) -> Vec<Vec<u8>> {
-    machine.records().collect()
-}
-
-pub(crate) fn restored(records: &[Vec<u8>]) -> Machine {
-    let mut restore = Restore::new();
-    records.iter().for_each(|record| restore.push(record).unwrap());
-    restore.finish().unwrap()
 }
 
 /// Checks that `why` agrees with the scheduler.
@@ -670,7 +659,7 @@ proptest! {
         let (before, after) = ops.split_at(cut.min(ops.len()));
         let mut machine = Machine::new();
         run(&mut machine, before, &mut |_, _, _| {});
-        let mut copy = restored(&records(&machine));
+        let mut copy = restored(&machine);
         copy.assert_consistent();
         prop_assert!(copy == machine);
         prop_assert_eq!(records(&copy), records(&machine));

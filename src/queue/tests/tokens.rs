@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
-use super::support::{Rig, command, id, payload, queue, registration, worker};
 use crate::jobs::access::{By, KeyChange, NewToken, Role, TOKENS_MAX, TokenId};
 use crate::jobs::change::What;
 use crate::jobs::command::{
     CancelOutcome, CloseOutcome, Command, KeyOutcome, Outcome, RetryOutcome, SubmitOutcome, Untied,
 };
 use crate::jobs::dependencies::JobIds;
-use crate::jobs::job::{NewJob, Serves};
+use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Options;
-use crate::queue::machine::Machine;
-use crate::queue::snapshot::restore::Restore;
+use crate::queue::tests::builders::{command, id, payload, queue, registration, worker};
+use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{Level, Millis};
 
 pub(crate) fn token(text: &str) -> NewToken {
@@ -42,27 +41,16 @@ fn add(rig: &mut Rig, new: NewToken) -> KeyOutcome {
     change(rig, KeyChange::Add(Box::new(new)))
 }
 
-fn raise(machine: &mut Machine, level: Level) {
-    machine.apply_level(machine.applied_index().next(), level);
-}
-
-fn restored(machine: &Machine) -> Machine {
-    let mut restore = Restore::new();
-    machine.records().for_each(|record| restore.push(&record).unwrap());
-    restore.finish().unwrap()
-}
-
 /// A new cluster requires tokens from its first entry. An upgraded cluster stays open until they
 /// are enabled.
 #[test]
 fn bootstrap_requires_tokens_but_upgrade_does_not() {
-    let mut new = Machine::new();
-    raise(&mut new, Level::NEWEST);
+    let new = Rig::at(Level::NEWEST).machine;
     assert!(new.keys().are_required());
     assert_eq!(restored(&new), new);
     let mut old = Rig::new();
     for level in 2..=Level::NEWEST.0 {
-        raise(&mut old.machine, Level(level));
+        old.raise(Level(level));
     }
     assert!(!old.machine.keys().are_required());
     assert_eq!(change(&mut old, KeyChange::Required(true)), KeyOutcome::Changed);
@@ -117,7 +105,7 @@ fn entries_and_workers_record_their_token() {
     rig.submit(command(1));
     rig.apply(Command::By(by(None), Box::new(Command::CancelJob(vec![id(1)]))));
     assert_eq!(rig.changes[0].by, Some(Arc::from("alice")));
-    let why = rig.machine.view(id(1)).unwrap().error;
+    let why = rig.view(1).error;
     assert_eq!(why.as_deref(), Some("cancelled while it waited, by alice"));
     let new = registration("w", 1, 1, Serves::Payloads(vec![queue("mail")]));
     let command = Command::By(by(Some("k7qm2xpa")), Box::new(Command::RegisterWorker(new)));
@@ -131,30 +119,24 @@ fn entries_and_workers_record_their_token() {
     assert_eq!(restored(&rig.machine), rig.machine);
 }
 
-fn at_level(level: Level) -> Rig {
-    let mut rig = Rig::new();
-    raise(&mut rig.machine, level);
-    rig
-}
-
 #[test]
 fn revocations_are_remembered_from_their_level_on_and_survive_an_image() {
     for (level, added_again) in
         [(Level::MEMBERS, KeyOutcome::Changed), (Level::ACCESS, KeyOutcome::Taken)]
     {
-        let mut rig = at_level(level);
+        let mut rig = Rig::at(level);
         let before = Arc::clone(rig.machine.keys());
         assert_eq!(add(&mut rig, numbered(1)), KeyOutcome::Changed);
         assert_eq!(change(&mut rig, KeyChange::Revoke(numbered(1).id)), KeyOutcome::Changed);
         assert_eq!(*rig.machine.keys() == before, level == Level::MEMBERS);
-        rig.machine = restored(&rig.machine);
+        rig.restore();
         assert_eq!(add(&mut rig, numbered(1)), added_again);
     }
 }
 
 #[test]
 fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
-    let mut rig = at_level(Level::ACCESS);
+    let mut rig = Rig::at(Level::ACCESS);
     let revoke = KeyChange::Revoke(TokenId::for_certificate("laptop"));
     assert_eq!(Command::ChangeKeys(revoke.clone()).level(), Level::ACCESS);
     let mut keys = vec![Arc::clone(rig.machine.keys())];
@@ -170,14 +152,14 @@ fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
 #[test]
 fn command_jobs_need_the_commands_right_from_level_8() {
     for level in [Level::ACCESS, Level::RESILIENCE] {
-        let mut rig = at_level(level);
+        let mut rig = Rig::at(level);
         add(&mut rig, NewToken { commands: false, ..numbered(1) });
         let options = Options { unique: "key".parse().ok(), replace: true, ..Options::default() };
         let job = |number| NewJob {
             options: Options::shared(options.clone()),
             ..payload(number, "mail.a", b"x")
         };
-        rig.submit(NewJob { body: crate::jobs::job::Body::Command(vec!["true".into()]), ..job(1) });
+        rig.submit(NewJob { body: Body::Command(vec!["true".into()]), ..job(1) });
         let replacement = SubmitOutcome::Untied(Untied::HolderIsCommand(id(1)));
         for (command, denial) in [
             (Command::RunNow(vec![id(1)]), Outcome::CommandDenied(id(1))),
@@ -193,7 +175,7 @@ fn command_jobs_need_the_commands_right_from_level_8() {
 /// The leader cannot check a job that is in its log but not applied, so the state machine does.
 #[test]
 fn jobs_of_other_queues_do_not_exist_for_a_token() {
-    let mut rig = at_level(Level::ACCESS);
+    let mut rig = Rig::at(Level::ACCESS);
     add(&mut rig, numbered(1));
     let with = |job, options| NewJob { options: Options::shared(options), ..job };
     for (number, name) in [(1, "mail.high"), (2, "pay")] {

@@ -13,10 +13,10 @@ use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::queue::codec::{self, DecodeError, encode};
-use crate::queue::tests::crons::cron;
-use crate::queue::tests::support::{
-    command, id, pair, payload, queue, registration, update, worker,
+use crate::queue::tests::builders::{
+    command, command_with, id, pair, payload, queue, registration, update, worker,
 };
+use crate::queue::tests::crons::cron;
 use crate::queue::tests::tokens::token;
 use crate::types::{CronName, Fence, Incarnation, Index, Millis, QueueName};
 
@@ -30,7 +30,7 @@ fn stamped(command: Command) -> Stamped {
 
 fn asks(number: u64, retries: u32) -> NewJob {
     let options = Options { retries, priority: 0, ..Options::default() };
-    NewJob { options: Options::shared(options), ..command(number) }
+    command_with(number, options)
 }
 
 fn name() -> CronName {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use crate::jobs::command::{AddCron, Command, CronFire, Registration, Stamped};
-use crate::jobs::cron::{CronChange, NewCron, Placing};
+use crate::jobs::command::{AddCron, Command, CronFire, Limits, Registration, Stamped};
+use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{BODY_BYTES_MAX, Body, NewJob, Serves};
 use crate::jobs::options::{Options, Tags};
@@ -13,12 +13,13 @@ use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::queue::machine::Machine;
 use crate::queue::snapshot::image::{ImageError, RECORD_BYTES_MAX};
 use crate::queue::snapshot::restore::Restore;
-use crate::queue::tests::support::{Rig, id, pair, payload, queue, registration, update, worker};
+use crate::queue::tests::builders::{id, pair, payload, queue, registration, update, worker};
+use crate::queue::tests::rig::{Rig, records, restore};
 use crate::types::{CronName, Index, Millis, Tag, UniqueKey};
 
 /// A machine that contains every kind of state.
 fn sample() -> Machine {
-    let limits = crate::jobs::command::Limits { finished_count_max: 1, ..Default::default() };
+    let limits = Limits { finished_count_max: 1, ..Default::default() };
     let mut rig = Rig::with_limits(limits);
     rig.submit_commands(1..=9);
     rig.submit(payload(10, "mail", b"\0\xff"));
@@ -76,7 +77,7 @@ fn sample() -> Machine {
         rig.apply(Command::ChangeQueue(queue(name), change));
     }
     for (name, next) in [("a", Some(1_000)), ("b", None)] {
-        let cron = crate::queue::tests::crons::cron(name, crate::jobs::cron::Missed::All);
+        let cron = crate::queue::tests::crons::cron(name, Missed::All);
         let options = Options::shared(Options { retries: 2, ..Options::default() });
         let cron = NewCron { options, ..cron };
         let (cron, next_ms) = (Arc::new(cron), next.map(Millis));
@@ -103,22 +104,10 @@ fn sample() -> Machine {
     rig.machine
 }
 
-fn records(machine: &Machine) -> Vec<Vec<u8>> {
-    machine.records().collect()
-}
-
-fn restore<'a>(records: impl IntoIterator<Item = &'a Vec<u8>>) -> Result<Machine, ImageError> {
-    let mut restore = Restore::new();
-    for record in records {
-        restore.push(record)?;
-    }
-    restore.finish()
-}
-
 #[test]
 fn image_of_everything_restores_equal() {
     let machine = sample();
-    let copy = restore(&records(&machine)).unwrap();
+    let copy = restore(records(&machine)).unwrap();
     assert!(copy == machine);
     copy.assert_consistent();
     assert_eq!(copy.applied_index(), machine.applied_index());
@@ -130,7 +119,7 @@ fn image_of_everything_restores_equal() {
 fn image_of_an_empty_machine_restores_equal() {
     let machine = Machine::new();
     assert_eq!(records(&machine).len(), 2);
-    assert!(restore(&records(&machine)).unwrap() == machine);
+    assert!(restore(records(&machine)).unwrap() == machine);
 }
 
 #[test]
@@ -159,7 +148,7 @@ fn restore_missing_any_record_is_refused() {
         assert!(restore(rest.map(|(_, record)| record)).is_err(), "without record {missing}");
     }
     assert_eq!(restore(&records[..6]).err(), Some(ImageError::Cut));
-    assert_eq!(restore([]).err(), Some(ImageError::Cut));
+    assert_eq!(restore(&records[..0]).err(), Some(ImageError::Cut));
 }
 
 #[test]
@@ -217,7 +206,7 @@ fn restore_rules_out_of_bounds_is_refused() {
 #[test]
 fn restore_cron_out_of_bounds_is_refused() {
     let mut rig = Rig::new();
-    let cron = crate::queue::tests::crons::cron("c", crate::jobs::cron::Missed::Skip);
+    let cron = crate::queue::tests::crons::cron("c", Missed::Skip);
     rig.apply(Command::AddCron(AddCron {
         cron: Arc::new(cron),
         next_ms: Some(Millis(2_000)),
@@ -393,16 +382,16 @@ fn many_of_the_smallest_jobs_of_every_kind_come_back() {
         };
         let from = machine.counts().pending + machine.counts().failed + machine.counts().running;
         apply(&mut machine, Command::SubmitJob(jobs(from)));
-        assert_eq!(restore(&records(&machine)).unwrap(), machine);
+        assert_eq!(restore(records(&machine)).unwrap(), machine);
         // Some of them run, and some of those fail.
         let pairs = (from..from + 900).map(|number| pair(number, "w", 1)).collect();
         apply(&mut machine, Command::AssignJob(pairs));
-        assert_eq!(restore(&records(&machine)).unwrap(), machine);
+        assert_eq!(restore(records(&machine)).unwrap(), machine);
         for number in from..from + 450 {
             if let Some(fence) = machine.job(id(number)).and_then(|job| job.fence()) {
                 apply(&mut machine, Command::UpdateJobStatus(update(number, fence, false)));
             }
         }
-        assert_eq!(restore(&records(&machine)).unwrap(), machine);
+        assert_eq!(restore(records(&machine)).unwrap(), machine);
     }
 }

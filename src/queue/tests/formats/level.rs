@@ -9,17 +9,13 @@ use crate::jobs::reason::Reason;
 use crate::queue::codec;
 use crate::queue::machine::Machine;
 use crate::queue::snapshot::image::{IMAGE_VERSION, ImageError};
-use crate::queue::snapshot::restore::Restore;
-use crate::queue::tests::support::{Rig, command, id, update, worker};
+use crate::queue::tests::builders::{command, command_with, id, update, worker};
+use crate::queue::tests::rig::{Rig, restore, restored};
 use crate::types::{Fence, Incarnation, JobId, Level, Millis};
-
-pub(crate) fn raise(rig: &mut Rig, level: Level) {
-    rig.machine.apply_level(rig.machine.applied_index().next(), level);
-}
 
 fn limited(number: u64, interruptions: Option<u32>) -> NewJob {
     let options = Options { interruptions, ..Options::default() };
-    NewJob { options: Options::shared(options), ..command(number) }
+    command_with(number, options)
 }
 
 /// Makes a worker start a job and release it after `after_ms`.
@@ -44,46 +40,44 @@ fn interruptions_count_from_the_entry_on_that_raises_the_level() {
     rig.submit(command(1));
     interrupt(&mut rig, 1, 30_000);
     assert_eq!(interrupted(&rig, id(1)), None);
-    assert_eq!(rig.machine.view(id(1)).unwrap().interrupted, 0);
-    raise(&mut rig, Level::INTERRUPTIONS);
+    assert_eq!(rig.view(1).interrupted, 0);
+    rig.raise(Level::INTERRUPTIONS);
     interrupt(&mut rig, 1, 20_000);
     interrupt(&mut rig, 1, 30_000);
     // A job that is released immediately does not count as interrupted.
     interrupt(&mut rig, 1, 999);
     assert_eq!(interrupted(&rig, id(1)), Some((2, 30_000, None)));
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!((view.interrupted, view.attempt, view.status), (2, 1, Status::Pending));
 }
 
 #[test]
 fn job_interrupted_more_often_than_it_allows_has_failed_and_may_be_tried_again() {
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::INTERRUPTIONS);
+    let mut rig = Rig::at(Level::INTERRUPTIONS);
     rig.register_commands("w", 4);
     assert_eq!(rig.submit(limited(1, Some(1))), SubmitOutcome::Created);
     assert_eq!(rig.submit(limited(2, Some(0))), SubmitOutcome::Created);
     interrupt(&mut rig, 1, 5_000);
     assert_eq!(interrupted(&rig, id(1)), Some((1, 5_000, Some(1))));
     interrupt(&mut rig, 1, 5_000);
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!((view.status, view.interrupted), (Status::Failed, 2));
     assert_eq!(
         view.error.as_deref(),
         Some("interrupted 2 times, but only 1 interruption is allowed")
     );
     interrupt(&mut rig, 2, 1_000);
-    let view = rig.machine.view(id(2)).unwrap();
+    let view = rig.view(2);
     assert_eq!(view.error.as_deref(), Some("interrupted once, but no interruption is allowed"));
     rig.apply(Command::RetryJob(vec![id(1)]));
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!((view.status, view.interrupted), (Status::Pending, 0));
 }
 
 /// The worker no longer holds the job when the job ends.
 #[test]
 fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::INTERRUPTIONS);
+    let mut rig = Rig::at(Level::INTERRUPTIONS);
     rig.register_commands("w", 4);
     for number in [1, 2] {
         rig.submit(limited(number, Some(0)));
@@ -93,7 +87,7 @@ fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
     rig.now += 5_000;
     assert_eq!(rig.release("w", 1, &[(1, fence)], true), 2);
     for number in [1, 2] {
-        let view = rig.machine.view(id(number)).unwrap();
+        let view = rig.view(number);
         assert_eq!((view.status, view.interrupted), (Status::Failed, 1), "job {number}");
     }
 }
@@ -101,15 +95,8 @@ fn job_that_allows_no_interruption_fails_with_the_worker_that_leaves() {
 #[test]
 #[should_panic(expected = "the level falls")]
 fn level_never_falls() {
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::NEWEST);
-    raise(&mut rig, Level::FIRST);
-}
-
-pub(crate) fn restore(records: impl IntoIterator<Item = Vec<u8>>) -> Result<Machine, ImageError> {
-    let mut restore = Restore::new();
-    records.into_iter().try_for_each(|record| restore.push(&record))?;
-    restore.finish()
+    let mut rig = Rig::at(Level::NEWEST);
+    rig.raise(Level::FIRST);
 }
 
 /// U6: an image is written in the format of its level, and every known format is readable.
@@ -122,8 +109,8 @@ fn image_has_the_form_of_its_level() {
     // The version is the first number of the header: [0, [version, ...]].
     let version = |machine: &Machine| machine.records().next().unwrap()[3];
     assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION);
-    assert_eq!(restore(rig.machine.records()).unwrap(), rig.machine);
-    raise(&mut rig, Level::INTERRUPTIONS);
+    assert_eq!(restored(&rig.machine), rig.machine);
+    rig.raise(Level::INTERRUPTIONS);
     interrupt(&mut rig, 1, 2_000);
     assert_eq!(u32::from(version(&rig.machine)), IMAGE_VERSION + 1);
     let restored = restore(rig.machine.records()).unwrap();
@@ -183,7 +170,7 @@ fn commands_start_clean_only_in_a_cluster_that_was_founded_so() {
         [(Level::FIRST, false), (Level::STORED, false), (Level::COMMANDS, true)]
     {
         let mut rig = Rig::new();
-        (founded.0..=Level::NEWEST.0).for_each(|level| raise(&mut rig, Level(level)));
+        (founded.0..=Level::NEWEST.0).for_each(|level| rig.raise(Level(level)));
         rig.register_commands("w", 4);
         rig.submit(command(1));
         rig.assign_one(1, "w", 1);
@@ -195,8 +182,7 @@ fn commands_start_clean_only_in_a_cluster_that_was_founded_so() {
 
 #[test]
 fn setup_and_layout_survive_the_log_and_an_image() {
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::COMMANDS);
+    let mut rig = Rig::at(Level::COMMANDS);
     rig.register_commands("w", 4);
     let setup = Setup {
         chdir: Some("/srv".into()),

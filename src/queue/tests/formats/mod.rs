@@ -2,5 +2,5 @@
 
 mod codec;
 mod image;
-pub(super) mod level;
+mod level;
 pub(super) mod replay;

@@ -7,7 +7,7 @@ use crate::jobs::options::{Options, Tags};
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::tests::support::{command, id, payload, queue, registration, verdict};
+use crate::queue::tests::builders::{command, id, payload, queue, registration, verdict};
 use crate::types::{Millis, Tag, UniqueKey};
 
 /// The combined digest of each log in release 0.1.0. The logs also depend on its scheduler.

@@ -1,154 +1,88 @@
 //! Job dependencies and batches: waiting, release and rejection.
 
+use crate::jobs::change::{Change, What};
 use crate::jobs::command::{
-    CancelOutcome, CloseOutcome, Command, Outcome, PurgeOutcome, RetryOutcome, SubmitOutcome,
-    Untied,
+    CancelOutcome, CloseOutcome, Command, Limits, Outcome, PurgeOutcome, RetryOutcome,
+    SubmitOutcome, Untied,
 };
 use crate::jobs::dependencies::{AfterFailed, JobIds, Members};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::jobs::reason::Reason;
 use crate::queue::index::dependencies::{CYCLE_JOBS_MAX, DEPENDENTS_PER_ENTRY};
-use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::snapshot::restore::Restore;
-use crate::queue::tests::support::{Rig, command, id, payload, update};
-use crate::types::{JobId, Millis, UniqueKey};
-
-fn asks(number: u64, options: Options) -> NewJob {
-    NewJob { options: Options::shared(options), ..command(number) }
-}
+use crate::queue::tests::builders::{command, command_with, id, pair, payload, update, worker};
+use crate::queue::tests::rig::{Rig, restored};
+use crate::types::{Level, Millis, UniqueKey};
 
 fn ids(numbers: &[u64]) -> JobIds {
     JobIds::new(numbers.iter().copied().map(id))
 }
 
 fn after(number: u64, others: &[u64]) -> NewJob {
-    asks(number, Options { after: ids(others), ..Options::default() })
+    command_with(number, Options { after: ids(others), ..Options::default() })
 }
 
 fn after_or(number: u64, others: &[u64], policy: AfterFailed) -> NewJob {
     let options = Options { after: ids(others), after_failed: Some(policy), ..Options::default() };
-    asks(number, options)
+    command_with(number, options)
 }
 
 fn callback(number: u64) -> NewJob {
-    asks(number, Options { hold: true, ..Options::default() })
+    command_with(number, Options { hold: true, ..Options::default() })
 }
 
 fn member(number: u64, batch: u64) -> NewJob {
-    asks(number, Options { batch: Some(id(batch)), ..Options::default() })
+    command_with(number, Options { batch: Some(id(batch)), ..Options::default() })
 }
 
 fn member_after(number: u64, batch: u64, others: &[u64]) -> NewJob {
     let batch = Some(id(batch));
-    asks(number, Options { batch, after: ids(others), ..Options::default() })
+    command_with(number, Options { batch, after: ids(others), ..Options::default() })
 }
 
 /// A rig with one worker that has many slots.
 fn rig() -> Rig {
-    let mut rig = Rig::new();
-    rig.register_commands("w", 4096);
-    rig
+    Rig::new().with_worker(4096)
 }
 
-impl Rig {
-    fn take(&mut self, jobs: impl IntoIterator<Item = NewJob>) {
-        for job in jobs {
-            assert_eq!(self.submit(job), SubmitOutcome::Created);
-        }
-    }
+fn members(rig: &Rig, number: u64) -> Members {
+    *rig.job(number).members().unwrap()
+}
 
-    fn status(&self, number: u64) -> Status {
-        self.machine.job(id(number)).unwrap().status
-    }
+fn close(rig: &mut Rig, number: u64) -> CloseOutcome {
+    let Outcome::BatchClosed(outcome) = rig.apply(Command::CloseBatch(id(number))) else {
+        panic!("not the outcome of a close")
+    };
+    outcome
+}
 
-    fn error(&self, number: u64) -> String {
-        self.machine.view(id(number)).unwrap().error.unwrap_or_default()
-    }
-
-    /// Returns the jobs that could be assigned now.
-    fn ready(&self) -> Vec<JobId> {
-        let pairs = schedule(&self.machine, &|_, _| true, &Proposed::default(), usize::MAX);
-        pairs.into_iter().map(|pair| pair.job).collect()
-    }
-
-    fn run(&mut self, number: u64, completed: bool) {
-        let fence = self.assign_one(number, "w", 1);
-        self.report(update(number, fence, completed));
-    }
-
-    fn members(&self, number: u64) -> Members {
-        *self.machine.job(id(number)).unwrap().members().unwrap()
-    }
-
-    fn close(&mut self, number: u64) -> CloseOutcome {
-        let Outcome::BatchClosed(outcome) = self.apply(Command::CloseBatch(id(number))) else {
-            panic!("not the outcome of a close")
-        };
-        outcome
-    }
-
-    fn retry_one(&mut self, number: u64) -> RetryOutcome {
-        let Outcome::Retried(outcomes) = self.apply(Command::RetryJob(vec![id(number)])) else {
-            panic!("not the outcome of a retry")
-        };
-        outcomes[0]
-    }
-
-    fn cancel_one(&mut self, number: u64) {
-        let outcome = self.apply(Command::CancelJob(vec![id(number)]));
-        assert_eq!(outcome, Outcome::Cancelled(vec![CancelOutcome::Cancelled]));
-    }
-
-    /// Appends entries, as a leader would, until no work is due. Returns the number of entries.
-    fn settle(&mut self) -> usize {
-        let due = |rig: &Self| rig.machine.next_wake_ms().is_some_and(|at| at.0 <= rig.now);
-        let mut entries = 0;
-        while due(self) {
-            self.apply(Command::Tick);
-            entries += 1;
-            assert!(entries < 1_000, "it never ends");
-        }
-        entries
-    }
-
-    fn restored(&self) -> crate::queue::machine::Machine {
-        let mut restore = Restore::new();
-        self.machine.records().for_each(|record| restore.push(&record).unwrap());
-        let machine = restore.finish().unwrap();
-        machine.assert_consistent();
-        assert!(machine == self.machine, "the image is another machine");
-        machine
-    }
+fn cancel(rig: &mut Rig, number: u64) {
+    assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
 }
 
 #[test]
 fn job_starts_after_all_prerequisites_complete() {
     let mut rig = rig();
-    rig.take([command(1), command(2), after(3, &[1, 2]), command(4)]);
-    assert_eq!(rig.ready(), [id(1), id(2), id(4)]);
-    assert_eq!(
-        rig.assign(vec![crate::queue::tests::support::pair(3, "w", 1)]),
-        0,
-        "it cannot be given out"
-    );
+    rig.submit_all([command(1), command(2), after(3, &[1, 2]), command(4)]);
+    assert_eq!(rig.scheduled(), [id(1), id(2), id(4)]);
+    assert_eq!(rig.assign(vec![pair(3, "w", 1)]), 0, "it cannot be given out");
     assert_eq!(rig.machine.counts().held, 1);
     rig.run(1, true);
-    assert_eq!(rig.ready(), [id(2), id(4)]);
-    assert_eq!(rig.machine.view(id(3)).unwrap().waits_for, 1);
+    assert_eq!(rig.scheduled(), [id(2), id(4)]);
+    assert_eq!(rig.view(3).waits_for, 1);
     rig.run(2, true);
-    assert_eq!(rig.ready(), [id(3), id(4)], "it has kept its place");
+    assert_eq!(rig.scheduled(), [id(3), id(4)], "it has kept its place");
     assert_eq!(rig.machine.counts().held, 0);
     assert!(rig.machine.next_wake_ms().is_none(), "nothing is left to be done");
-    rig.restored();
+    restored(&rig.machine);
 }
 
 #[test]
 fn failed_prerequisite_applies_the_policy() {
     let mut rig = rig();
-    let first = asks(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
-    rig.take([first, after(2, &[1])]);
-    rig.take([after_or(3, &[1], AfterFailed::Cancel), after_or(4, &[1], AfterFailed::Run)]);
+    let first = command_with(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
+    rig.submit_all([first, after(2, &[1])]);
+    rig.submit_all([after_or(3, &[1], AfterFailed::Cancel), after_or(4, &[1], AfterFailed::Run)]);
     rig.run(1, false);
     assert_eq!(rig.status(2), Status::Pending, "it has an attempt left");
     rig.run(1, false);
@@ -156,26 +90,26 @@ fn failed_prerequisite_applies_the_policy() {
         [Status::Failed, Status::Cancelled, Status::Pending]
     });
     assert_eq!(rig.error(2), format!("job {}, which it is after, failed", id(1)));
-    assert_eq!(rig.ready(), [id(4)]);
+    assert_eq!(rig.scheduled(), [id(4)]);
     // A cancelled prerequisite counts as failed.
-    rig.take([command(5), after(6, &[5])]);
-    rig.cancel_one(5);
+    rig.submit_all([command(5), after(6, &[5])]);
+    cancel(&mut rig, 5);
     assert_eq!(rig.error(6), format!("job {}, which it is after, was cancelled", id(5)));
 }
 
 #[test]
 fn finished_prerequisite_counts_immediately() {
     let mut rig = rig();
-    rig.take([command(1), command(2)]);
+    rig.submit_all([command(1), command(2)]);
     rig.run(1, true);
     rig.run(2, false);
-    rig.take([after(3, &[1]), after(4, &[1, 2]), after_or(5, &[2], AfterFailed::Run)]);
-    rig.take([after_or(6, &[2], AfterFailed::Cancel)]);
-    assert_eq!(rig.ready(), [id(3), id(5)]);
+    rig.submit_all([after(3, &[1]), after(4, &[1, 2]), after_or(5, &[2], AfterFailed::Run)]);
+    rig.submit_all([after_or(6, &[2], AfterFailed::Cancel)]);
+    assert_eq!(rig.scheduled(), [id(3), id(5)]);
     assert_eq!((rig.status(4), rig.status(6)), (Status::Failed, Status::Cancelled));
     assert_eq!(rig.submit(after(4, &[1, 2])), SubmitOutcome::Known);
     assert_eq!(rig.submit(after(4, &[1])), SubmitOutcome::AlreadyExists, "another content");
-    rig.restored();
+    restored(&rig.machine);
 }
 
 #[test]
@@ -199,7 +133,7 @@ fn unknown_prerequisites_and_cycles_have_distinct_errors() {
     };
     let outcomes = submit(&mut rig, vec![command(1), after(2, &[1]), after(3, &[2])]);
     assert!(outcomes.iter().all(|it| *it == SubmitOutcome::Created));
-    assert_eq!(rig.ready(), [id(1)]);
+    assert_eq!(rig.scheduled(), [id(1)]);
     let outcomes = submit(&mut rig, vec![after(11, &[12]), command(12)]);
     invalid(&outcomes[0], "later in the same request");
     assert_eq!(outcomes[1], SubmitOutcome::Created);
@@ -220,48 +154,48 @@ fn unknown_prerequisites_and_cycles_have_distinct_errors() {
 #[test]
 fn many_dependents_resolve_over_several_entries() {
     let mut rig = rig();
-    rig.take([command(1)]);
+    rig.submit_all([command(1)]);
     let jobs = (2..1002).map(|number| after(number, &[1])).collect();
     rig.apply(Command::SubmitJob(jobs));
     let fence = rig.assign_one(1, "w", 1);
     rig.report(update(1, fence, true));
-    assert_eq!(rig.ready().len(), DEPENDENTS_PER_ENTRY);
+    assert_eq!(rig.scheduled().len(), DEPENDENTS_PER_ENTRY);
     assert_eq!(rig.machine.next_wake_ms(), Some(Millis(rig.now)), "the leader is to go on");
     // The job is purged, resubmitted and fails. Dependents of the old job still see the old result.
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    rig.machine = rig.restored();
-    assert_eq!(rig.ready().len(), 2 * DEPENDENTS_PER_ENTRY);
+    rig.restore();
+    assert_eq!(rig.scheduled().len(), 2 * DEPENDENTS_PER_ENTRY);
     assert_eq!(rig.settle(), 2);
-    assert_eq!(rig.ready().len(), 1000);
-    assert_eq!(rig.ready()[0], id(2));
-    rig.restored();
+    assert_eq!(rig.scheduled().len(), 1000);
+    assert_eq!(rig.scheduled()[0], id(2));
+    restored(&rig.machine);
 }
 
 #[test]
 fn job_that_comes_back_is_waited_for_by_those_that_came_later_only() {
     let mut rig = rig();
-    rig.take([command(1)]);
+    rig.submit_all([command(1)]);
     rig.apply(Command::SubmitJob((2..602).map(|number| after(number, &[1])).collect()));
     rig.run(1, false);
-    assert_eq!(rig.retry_one(1), RetryOutcome::Retried);
-    rig.take([after(700, &[1])]);
+    assert_eq!(rig.retry(1), RetryOutcome::Retried);
+    rig.submit_all([after(700, &[1])]);
     rig.settle();
     assert_eq!((rig.status(2), rig.status(601)), (Status::Failed, Status::Failed));
     assert_eq!(rig.status(700), Status::Pending, "it waits for what is to come");
-    rig.restored();
+    restored(&rig.machine);
     rig.run(1, true);
-    assert_eq!(rig.ready(), [id(700)]);
+    assert_eq!(rig.scheduled(), [id(700)]);
 }
 
 #[test]
 fn long_chain_falls_over_several_entries() {
     let mut rig = rig();
-    rig.take([command(1)]);
-    rig.take((2..602).map(|number| after(number, &[number - 1])));
+    rig.submit_all([command(1)]);
+    rig.submit_all((2..602).map(|number| after(number, &[number - 1])));
     rig.run(1, false);
     assert_eq!(rig.status(100), Status::Failed);
     assert_eq!(rig.status(601), Status::Pending);
-    rig.restored();
+    restored(&rig.machine);
     rig.settle();
     assert_eq!(rig.status(601), Status::Failed);
     assert_eq!(rig.error(601), format!("job {}, which it is after, failed", id(600)));
@@ -270,106 +204,106 @@ fn long_chain_falls_over_several_entries() {
 #[test]
 fn waiting_job_can_expire_be_cancelled_delayed_and_unique() {
     let mut rig = rig();
-    rig.take([command(1)]);
-    let with = |number, options| asks(number, Options { after: ids(&[1]), ..options });
-    rig.take([
+    rig.submit_all([command(1)]);
+    let with = |number, options| command_with(number, Options { after: ids(&[1]), ..options });
+    rig.submit_all([
         with(2, Options { ttl_ms: Some(500), ..Options::default() }),
         with(3, Options { delay_ms: Some(2_000), ..Options::default() }),
         with(4, Options { unique: UniqueKey::new("k").ok(), ..Options::default() }),
         with(5, Options::default()),
     ]);
-    let other = asks(6, Options { unique: UniqueKey::new("k").ok(), ..Options::default() });
+    let other = command_with(6, Options { unique: UniqueKey::new("k").ok(), ..Options::default() });
     assert_eq!(rig.submit(other), SubmitOutcome::Taken(id(4)), "it holds its key while it waits");
-    rig.cancel_one(5);
+    cancel(&mut rig, 5);
     rig.now += 500;
     rig.apply(Command::Tick);
     assert_eq!(rig.status(2), Status::Failed);
     rig.run(1, true);
-    assert_eq!(rig.ready(), [id(4)], "the other one is delayed still");
+    assert_eq!(rig.scheduled(), [id(4)], "the other one is delayed still");
     rig.now += 1_500;
     rig.apply(Command::Tick);
-    assert_eq!(rig.ready(), [id(3), id(4)]);
-    rig.restored();
+    assert_eq!(rig.scheduled(), [id(3), id(4)]);
+    restored(&rig.machine);
 }
 
 #[test]
 fn delay_that_is_over_first_leaves_the_job_waiting() {
     let mut rig = rig();
-    rig.take([command(1)]);
+    rig.submit_all([command(1)]);
     let options = Options { after: ids(&[1]), delay_ms: Some(100), ..Options::default() };
-    rig.take([asks(2, options)]);
+    rig.submit_all([command_with(2, options)]);
     rig.now += 200;
     rig.apply(Command::Tick);
-    assert_eq!(rig.ready(), [id(1)]);
+    assert_eq!(rig.scheduled(), [id(1)]);
     assert!(rig.changes.is_empty(), "nothing happened that anybody is told: {:?}", rig.changes);
     rig.run(1, true);
-    assert_eq!(rig.ready(), [id(2)]);
-    assert!(rig.changes.iter().any(|it| it.what == crate::jobs::change::What::Due));
+    assert_eq!(rig.scheduled(), [id(2)]);
+    assert!(rig.changes.iter().any(|it| it.what == What::Due));
 }
 
 #[test]
 fn retried_job_runs_though_others_failed_and_waits_for_those_that_have_not_ended() {
     let mut rig = rig();
-    rig.take([command(1), command(2), after(3, &[1, 2])]);
+    rig.submit_all([command(1), command(2), after(3, &[1, 2])]);
     rig.run(1, false);
     assert_eq!(rig.status(3), Status::Failed);
-    rig.restored();
-    assert_eq!(rig.retry_one(3), RetryOutcome::Retried);
-    assert_eq!(rig.ready(), [id(2)], "2 has not ended");
+    restored(&rig.machine);
+    assert_eq!(rig.retry(3), RetryOutcome::Retried);
+    assert_eq!(rig.scheduled(), [id(2)], "2 has not ended");
     rig.run(2, true);
-    assert_eq!(rig.ready(), [id(3)], "the person asked for it");
+    assert_eq!(rig.scheduled(), [id(3)], "the person asked for it");
     // A job that was cancelled while waiting resumes waiting when retried.
-    rig.take([command(4), after(5, &[4])]);
-    rig.cancel_one(5);
-    rig.retry_one(5);
-    assert!(!rig.ready().contains(&id(5)));
+    rig.submit_all([command(4), after(5, &[4])]);
+    cancel(&mut rig, 5);
+    rig.retry(5);
+    assert!(!rig.scheduled().contains(&id(5)));
     rig.run(4, true);
-    assert!(rig.ready().contains(&id(5)));
-    rig.restored();
+    assert!(rig.scheduled().contains(&id(5)));
+    restored(&rig.machine);
 }
 
 #[test]
 fn callback_runs_once_its_batch_is_closed_and_all_have_ended() {
     let mut rig = rig();
-    rig.take([callback(1), member(2, 1), member(3, 1)]);
-    assert_eq!(rig.ready(), [id(2), id(3)]);
+    rig.submit_all([callback(1), member(2, 1), member(3, 1)]);
+    assert_eq!(rig.scheduled(), [id(2), id(3)]);
     rig.run(2, true);
     rig.run(3, false);
     let expected = Members { completed: 1, failed: 1, ..Members::default() };
-    assert_eq!(rig.members(1), expected, "more may come");
-    assert!(rig.ready().is_empty());
-    rig.take([member(4, 1)]);
-    let CloseOutcome::Closed(members) = rig.close(1) else { panic!() };
-    assert_eq!((members.open, members.closed, members.submitted()), (1, true, 3));
+    assert_eq!(members(&rig, 1), expected, "more may come");
+    assert!(rig.scheduled().is_empty());
+    rig.submit_all([member(4, 1)]);
+    let CloseOutcome::Closed(counts) = close(&mut rig, 1) else { panic!() };
+    assert_eq!((counts.open, counts.closed, counts.submitted()), (1, true, 3));
     // Members can be added while another member is unfinished.
-    rig.take([member(5, 1)]);
+    rig.submit_all([member(5, 1)]);
     rig.run(4, true);
-    assert_eq!(rig.ready(), [id(5)]);
-    rig.restored();
-    rig.cancel_one(5);
-    assert_eq!(rig.ready(), [id(1)]);
+    assert_eq!(rig.scheduled(), [id(5)]);
+    restored(&rig.machine);
+    cancel(&mut rig, 5);
+    assert_eq!(rig.scheduled(), [id(1)]);
     let released = Members { completed: 2, failed: 1, cancelled: 1, ..Members::default() };
-    assert_eq!(rig.members(1), Members { closed: true, released: true, ..released });
+    assert_eq!(members(&rig, 1), Members { closed: true, released: true, ..released });
     let over = SubmitOutcome::Untied(Untied::BatchEnded(id(1)));
     assert_eq!(rig.submit(member(6, 1)), over);
-    assert!(matches!(rig.close(1), CloseOutcome::Closed(_)), "said again, nothing changes");
+    assert!(matches!(close(&mut rig, 1), CloseOutcome::Closed(_)), "said again, nothing changes");
     rig.run(1, true);
     assert_eq!(rig.submit(member(6, 1)), over);
     // A retried member no longer affects the batch.
-    rig.retry_one(3);
+    rig.retry(3);
     rig.run(3, true);
-    assert_eq!(rig.members(1), Members { closed: true, released: true, ..released });
-    rig.restored();
+    assert_eq!(members(&rig, 1), Members { closed: true, released: true, ..released });
+    restored(&rig.machine);
 }
 
 #[test]
 fn closing_runs_an_empty_batch_and_rejects_a_non_batch() {
     let mut rig = rig();
-    rig.take([callback(1), command(2)]);
-    rig.close(1);
-    assert_eq!(rig.ready(), [id(1), id(2)]);
-    assert_eq!(rig.close(2), CloseOutcome::NotABatch);
-    assert_eq!(rig.close(3), CloseOutcome::NotFound);
+    rig.submit_all([callback(1), command(2)]);
+    close(&mut rig, 1);
+    assert_eq!(rig.scheduled(), [id(1), id(2)]);
+    assert_eq!(close(&mut rig, 2), CloseOutcome::NotABatch);
+    assert_eq!(close(&mut rig, 3), CloseOutcome::NotFound);
     let untied = SubmitOutcome::Untied;
     assert_eq!(rig.submit(member(4, 2)), untied(Untied::NotABatch(id(2))));
     assert_eq!(rig.submit(member(4, 3)), untied(Untied::NoBatch(id(3))));
@@ -384,20 +318,20 @@ fn callback_applies_its_failure_policy() {
     ] {
         let mut rig = rig();
         let options = Options { hold: true, after_failed: Some(policy), ..Options::default() };
-        rig.take([asks(1, options), member(2, 1), member(3, 1)]);
-        rig.close(1);
+        rig.submit_all([command_with(1, options), member(2, 1), member(3, 1)]);
+        close(&mut rig, 1);
         rig.run(2, false);
         assert_eq!(rig.status(1), Status::Pending, "one is open");
         rig.run(3, true);
         assert_eq!(rig.status(1), status);
         if status != Status::Pending {
             assert_eq!(rig.error(1), "1 of the 2 jobs of its batch failed or were cancelled");
-            rig.restored();
+            restored(&rig.machine);
             // An explicit retry is still allowed.
-            rig.retry_one(1);
+            rig.retry(1);
         }
-        assert_eq!(rig.ready(), [id(1)]);
-        rig.restored();
+        assert_eq!(rig.scheduled(), [id(1)]);
+        restored(&rig.machine);
     }
 }
 
@@ -407,32 +341,32 @@ fn callback_and_member_that_are_tried_again_together_keep_their_order() {
         let mut rig = rig();
         let options =
             Options { hold: true, after_failed: Some(AfterFailed::Fail), ..Options::default() };
-        rig.take([asks(1, options), member(2, 1), after(3, &[1])]);
-        rig.close(1);
+        rig.submit_all([command_with(1, options), member(2, 1), after(3, &[1])]);
+        close(&mut rig, 1);
         rig.run(2, false);
         assert_eq!([1, 2, 3].map(|it| rig.status(it)), [Status::Failed; 3]);
         rig.apply(Command::RetryJob(ids.into_iter().chain([3]).map(id).collect()));
-        rig.restored();
-        assert_eq!(rig.ready(), [id(2)], "{ids:?}");
+        restored(&rig.machine);
+        assert_eq!(rig.scheduled(), [id(2)], "{ids:?}");
         rig.run(2, true);
-        assert_eq!(rig.ready(), [id(1)]);
+        assert_eq!(rig.scheduled(), [id(1)]);
         rig.run(1, true);
-        assert_eq!(rig.ready(), [id(3)]);
+        assert_eq!(rig.scheduled(), [id(3)]);
     }
 }
 
 #[test]
 fn chain_that_is_tried_again_keeps_its_order_and_a_job_that_is_lost_is_not_due() {
     let mut rig = rig();
-    rig.take([command(1), after(2, &[1]), after(3, &[2])]);
+    rig.submit_all([command(1), after(2, &[1]), after(3, &[2])]);
     rig.run(1, false);
     assert_eq!([1, 2, 3].map(|it| rig.status(it)), [Status::Failed; 3]);
-    let is_due = |it: &crate::jobs::change::Change| it.what == crate::jobs::change::What::Due;
+    let is_due = |it: &Change| it.what == What::Due;
     assert!(!rig.changes.iter().any(is_due), "{:?}", rig.changes);
     rig.apply(Command::RetryJob([3, 2, 1].map(id).to_vec()));
-    rig.restored();
+    restored(&rig.machine);
     for number in 1..=3 {
-        assert_eq!(rig.ready(), [id(number)]);
+        assert_eq!(rig.scheduled(), [id(number)]);
         rig.run(number, true);
     }
 }
@@ -440,43 +374,43 @@ fn chain_that_is_tried_again_keeps_its_order_and_a_job_that_is_lost_is_not_due()
 #[test]
 fn member_that_is_tried_again_is_waited_for_again() {
     let mut rig = rig();
-    rig.take([callback(1), member(2, 1), member(3, 1)]);
-    rig.close(1);
+    rig.submit_all([callback(1), member(2, 1), member(3, 1)]);
+    close(&mut rig, 1);
     rig.run(2, false);
-    rig.retry_one(2);
-    assert_eq!(rig.members(1), Members { open: 2, closed: true, ..Members::default() });
+    rig.retry(2);
+    assert_eq!(members(&rig, 1), Members { open: 2, closed: true, ..Members::default() });
     rig.run(3, true);
-    assert_eq!(rig.ready(), [id(2)]);
+    assert_eq!(rig.scheduled(), [id(2)]);
     rig.run(2, true);
-    assert_eq!(rig.ready(), [id(1)]);
-    assert_eq!(rig.members(1).completed, 2);
+    assert_eq!(rig.scheduled(), [id(1)]);
+    assert_eq!(members(&rig, 1).completed, 2);
 }
 
 #[test]
 fn cancelled_callback_takes_in_no_more_and_waits_on_when_it_is_tried_again() {
     let mut rig = rig();
-    rig.take([callback(1), member(2, 1), after(9, &[1])]);
-    rig.cancel_one(1);
+    rig.submit_all([callback(1), member(2, 1), after(9, &[1])]);
+    cancel(&mut rig, 1);
     assert_eq!(rig.status(9), Status::Failed);
     assert_eq!(rig.status(2), Status::Pending, "its jobs go on");
     assert_eq!(rig.submit(member(3, 1)), SubmitOutcome::Untied(Untied::BatchEnded(id(1))));
-    rig.retry_one(1);
-    assert_eq!(rig.ready(), [id(2)]);
+    rig.retry(1);
+    assert_eq!(rig.scheduled(), [id(2)]);
     rig.run(2, true);
-    rig.close(1);
-    assert_eq!(rig.ready(), [id(1)]);
-    rig.restored();
+    close(&mut rig, 1);
+    assert_eq!(rig.scheduled(), [id(1)]);
+    restored(&rig.machine);
 }
 
 #[test]
 fn batches_nest_and_a_job_may_be_after_a_callback() {
     let mut rig = rig();
-    let inner = asks(2, Options { hold: true, batch: Some(id(1)), ..Options::default() });
-    rig.take([callback(1), inner, member(3, 2), after(4, &[1])]);
-    rig.close(1);
-    rig.close(2);
+    let inner = command_with(2, Options { hold: true, batch: Some(id(1)), ..Options::default() });
+    rig.submit_all([callback(1), inner, member(3, 2), after(4, &[1])]);
+    close(&mut rig, 1);
+    close(&mut rig, 2);
     for next in [3, 2, 1, 4] {
-        assert_eq!(rig.ready(), [id(next)]);
+        assert_eq!(rig.scheduled(), [id(next)]);
         rig.run(next, true);
     }
 }
@@ -484,7 +418,7 @@ fn batches_nest_and_a_job_may_be_after_a_callback() {
 #[test]
 fn member_that_would_wait_for_its_own_callback_is_refused() {
     let mut rig = rig();
-    rig.take([callback(1), after(2, &[1]), after(3, &[2])]);
+    rig.submit_all([callback(1), after(2, &[1]), after(3, &[2])]);
     for other in [1, 2, 3] {
         let SubmitOutcome::Invalid(text) = rig.submit(member_after(9, 1, &[other])) else {
             panic!("it was taken")
@@ -492,10 +426,10 @@ fn member_that_would_wait_for_its_own_callback_is_refused() {
         assert!(text.contains("a cycle") && text.contains(&id(other).to_string()), "{text}");
     }
     // Through another batch: 4 waits for its member 5, which waits for 1.
-    rig.take([callback(4), member_after(5, 4, &[1])]);
+    rig.submit_all([callback(4), member_after(5, 4, &[1])]);
     assert!(matches!(rig.submit(member_after(9, 1, &[4])), SubmitOutcome::Invalid(_)));
     // Finished jobs are not part of any cycle.
-    rig.cancel_one(2);
+    cancel(&mut rig, 2);
     assert_eq!(rig.status(3), Status::Failed);
     let options = Options {
         batch: Some(id(1)),
@@ -503,71 +437,66 @@ fn member_that_would_wait_for_its_own_callback_is_refused() {
         after_failed: Some(AfterFailed::Run),
         ..Options::default()
     };
-    rig.take([asks(9, options)]);
-    rig.restored();
+    rig.submit_all([command_with(9, options)]);
+    restored(&rig.machine);
 }
 
 #[test]
 fn retry_that_would_close_a_cycle_is_refused() {
     let mut rig = rig();
     // Job 3 is in batch 1 and waits for callback 2. Once cancelled, it blocks nothing.
-    rig.take([callback(1), callback(2), member_after(3, 1, &[2])]);
-    rig.cancel_one(3);
-    rig.take([member_after(4, 2, &[1])]);
-    assert_eq!(rig.retry_one(3), RetryOutcome::Cycle(id(2)));
+    rig.submit_all([callback(1), callback(2), member_after(3, 1, &[2])]);
+    cancel(&mut rig, 3);
+    rig.submit_all([member_after(4, 2, &[1])]);
+    assert_eq!(rig.retry(3), RetryOutcome::Cycle(id(2)));
     assert_eq!(rig.status(3), Status::Cancelled);
-    rig.close(1);
-    assert_eq!(rig.ready(), [id(1)]);
+    close(&mut rig, 1);
+    assert_eq!(rig.scheduled(), [id(1)]);
 }
 
 #[test]
 fn search_for_a_cycle_is_bounded() {
     let mut rig = rig();
-    rig.take([command(1), callback(2)]);
+    rig.submit_all([command(1), callback(2)]);
     let many = CYCLE_JOBS_MAX as u64;
     for first in (0..many).step_by(256) {
         let jobs = (first..first + 256).map(|number| after(10 + number, &[2])).collect();
-        let stamped = crate::jobs::command::Stamped {
-            now: Millis(rig.now),
-            command: Command::SubmitJob(jobs),
-        };
-        rig.machine.apply(rig.machine.applied_index().next(), &stamped);
+        rig.apply_unchecked(Command::SubmitJob(jobs));
     }
     // A job without prerequisites needs no cycle search.
-    rig.take([member_after(4, 2, &[1]), after(7, &[1]), after(8, &[2])]);
+    rig.submit_all([member_after(4, 2, &[1]), after(7, &[1]), after(8, &[2])]);
     let SubmitOutcome::Invalid(text) = rig.submit(member_after(5, 2, &[7])) else {
         panic!("it was taken")
     };
     assert!(text.contains("more than 4096"), "{text}");
-    rig.take([member(6, 2)]);
+    rig.submit_all([member(6, 2)]);
 }
 
 #[test]
 fn later_callback_of_the_same_id_does_not_count_the_former_ones_jobs() {
-    let mut rig =
-        Rig::with_limits(crate::jobs::command::Limits { id_kept_ms: 10, ..Default::default() });
+    let mut rig = Rig::with_limits(Limits { id_kept_ms: 10, ..Default::default() });
     rig.register_commands("w", 8);
-    rig.take([callback(1), member(2, 1)]);
-    rig.cancel_one(1);
+    rig.submit_all([callback(1), member(2, 1)]);
+    cancel(&mut rig, 1);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     rig.now += 100;
     rig.apply(Command::Tick);
-    rig.take([callback(1), member(3, 1)]);
+    rig.submit_all([callback(1), member(3, 1)]);
     rig.run(2, true);
-    assert_eq!(rig.members(1), Members { open: 1, ..Members::default() });
-    rig.restored();
+    assert_eq!(members(&rig, 1), Members { open: 1, ..Members::default() });
+    restored(&rig.machine);
 }
 
 #[test]
 fn waiting_job_names_its_prerequisites() {
     let mut rig = rig();
-    rig.take([command(1), command(2), after(3, &[1, 2]), callback(4), member(5, 4)]);
+    rig.submit_all([command(1), command(2), after(3, &[1, 2]), callback(4), member(5, 4)]);
     rig.assign_one(2, "w", 1);
     let reasons = |rig: &Rig, number| rig.machine.why(id(number)).unwrap().reasons;
     let expected = Reason::After {
         job: id(2),
         status: Some(Status::Running),
-        worker: Some(crate::queue::tests::support::worker("w")),
+        worker: Some(worker("w")),
         more: 1,
     };
     assert_eq!(reasons(&rig, 3)[0], expected, "the one that runs comes first");
@@ -579,14 +508,14 @@ fn waiting_job_names_its_prerequisites() {
 #[test]
 fn dependency_memory_is_counted_and_released() {
     let mut rig = rig();
-    rig.take([command(1), command(2)]);
+    rig.submit_all([command(1), command(2)]);
     let before = rig.machine.resident_bytes();
     let options = after(3, &[1, 2]).options;
     let new = NewJob { options, ..payload(3, "default", b"x") };
     let weight = crate::queue::job::weight(&new);
-    rig.take([new]);
+    rig.submit_all([new]);
     assert_eq!(rig.machine.resident_bytes() - before, weight);
-    rig.cancel_one(3);
+    cancel(&mut rig, 3);
     rig.apply(Command::PurgeJob(vec![id(3)]));
     assert!(rig.machine.resident_bytes() <= before + 160, "but for the id");
 }
@@ -602,15 +531,15 @@ fn end_of_a_forgotten_job_decides_from_level_6_on() {
     }
     rig.cancel(4);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    rig.machine.apply_level(rig.machine.applied_index().next(), crate::types::Level::CORRECTIONS);
+    rig.raise(Level::CORRECTIONS);
     rig.apply(Command::PurgeJob(vec![id(2), id(3), id(4)]));
-    rig.machine = rig.restored();
+    rig.restore();
     assert_eq!(rig.submit(after(11, &[1])), SubmitOutcome::Untied(Untied::NoPrerequisite(id(1))));
     rig.submit(after(12, &[2]));
     rig.submit(after(13, &[2, 3]));
     rig.submit(after_or(14, &[4], AfterFailed::Cancel));
     rig.submit(after_or(15, &[3], AfterFailed::Run));
     assert_eq!((rig.status(13), rig.status(14)), (Status::Failed, Status::Cancelled));
-    assert_eq!(rig.ready(), [id(12), id(15)]);
-    rig.restored();
+    assert_eq!(rig.scheduled(), [id(12), id(15)]);
+    restored(&rig.machine);
 }

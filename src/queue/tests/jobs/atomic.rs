@@ -2,15 +2,16 @@
 
 use proptest::prelude::*;
 
-use super::unique::unique;
 use crate::jobs::command::{
     AtomicOutcome, Command, Limits, NotTaken, Outcome, Stamped, SubmitOutcome,
 };
-use crate::jobs::job::NewJob;
+use crate::jobs::job::{Body, NewJob};
 use crate::jobs::queue_rules::QueueChange;
 use crate::queue::machine::Machine;
+use crate::queue::tests::builders::{command, id, payload, queue};
+use crate::queue::tests::jobs::unique::unique;
 use crate::queue::tests::properties;
-use crate::queue::tests::support::{Rig, command, id, payload, queue};
+use crate::queue::tests::rig::Rig;
 use crate::types::Millis;
 
 fn together(rig: &mut Rig, jobs: Vec<NewJob>) -> AtomicOutcome {
@@ -60,7 +61,7 @@ fn one_rejected_job_rejects_the_batch() {
     assert_eq!(none_for(&mut rig, &with(other), 3), SubmitOutcome::AlreadyExists);
     assert_eq!(none_for(&mut rig, &with(unique(4, "k")), 3), SubmitOutcome::Taken(id(8)));
     assert_eq!(none_for(&mut rig, &with(payload(4, "dry", b"")), 3), SubmitOutcome::Draining);
-    let nothing = NewJob { body: crate::jobs::job::Body::Command(Vec::new()), ..command(4) };
+    let nothing = NewJob { body: Body::Command(Vec::new()), ..command(4) };
     assert!(!fault(none_for(&mut rig, &with(nothing), 3)).is_empty());
     // The first invalid job is reported, whatever its position.
     let jobs = [payload(4, "dry", b""), command(1), unique(5, "k")];

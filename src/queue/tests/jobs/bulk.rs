@@ -1,17 +1,15 @@
-//! Tests of bulk operations.
+//! Bulk operations, which change many jobs over several entries.
 
 use crate::jobs::access::By;
 use crate::jobs::bulk::{Action, BulkOutcome, OperationId, Rejection, RunStaged, Stage};
-use crate::jobs::command::{Command, Outcome, Pair, Registration, Stamped};
+use crate::jobs::command::{Command, Outcome, Pair};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
-use crate::jobs::job::{Body, NewJob, Serves, Status};
-use crate::jobs::options::{Options, Tags};
-use crate::queue::codec;
+use crate::jobs::job::{NewJob, Status};
+use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
-use crate::queue::machine::Machine;
-use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::snapshot::restore::Restore;
-use crate::types::{Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
+use crate::queue::tests::builders::{command_with, pair, queue};
+use crate::queue::tests::rig::Rig;
+use crate::types::{JobId, Level, Millis};
 
 /// Returns an id whose order is unrelated to `number`.
 fn id(number: u64) -> JobId {
@@ -24,23 +22,16 @@ fn draw(seed: &mut u64, end: u64) -> u64 {
     (Fold::new(1).u64(*seed).finish() % u128::from(end)).try_into().unwrap()
 }
 
-fn apply(machine: &mut Machine, command: Command) -> Outcome {
-    let entry = codec::encode(&Stamped { now: machine.now(), command });
-    machine.apply(machine.applied_index().next(), &codec::decode(&entry).unwrap()).outcome
+fn job(number: u64, name: &str, options: Options) -> NewJob {
+    NewJob { id: id(number), queue: queue(name), ..command_with(number, options) }
 }
 
-fn job(number: u64, queue: &str, options: Options) -> NewJob {
-    let (queue, body) = (QueueName::new(queue).unwrap(), Body::Command(vec!["true".into()]));
-    NewJob { id: id(number), queue, body, options: Options::shared(options) }
-}
-
-fn with_jobs(count: u64, mut options: impl FnMut(u64) -> Options) -> (Machine, Vec<JobId>) {
-    let mut machine = Machine::new();
-    machine.apply_level(Index(1), Level::RESILIENCE);
+fn with_jobs(count: u64, mut options: impl FnMut(u64) -> Options) -> (Rig, Vec<JobId>) {
+    let mut rig = Rig { decodes: true, ..Rig::at(Level::RESILIENCE).unchecked() };
     for number in 0..count {
-        apply(&mut machine, Command::SubmitJob(vec![job(number, "q", options(number))]));
+        rig.apply(Command::SubmitJob(vec![job(number, "q", options(number))]));
     }
-    (machine, (0..count).map(id).collect())
+    (rig, (0..count).map(id).collect())
 }
 
 fn stage(operation: u64, action: Action, offset: u32, ids: &[JobId]) -> Command {
@@ -57,24 +48,20 @@ fn run(operation: u64, count: usize) -> Command {
     Command::RunStaged(RunStaged { operation, count, from: 0 })
 }
 
-fn start(machine: &mut Machine, operation: u64, action: Action, ids: &[JobId]) {
+fn start(rig: &mut Rig, operation: u64, action: Action, ids: &[JobId]) {
     for (offset, part) in (0..).step_by(100).zip(ids.chunks(100)) {
-        apply(machine, stage(operation, action, offset, part));
+        rig.apply(stage(operation, action, offset, part));
     }
-    assert_eq!(apply(machine, run(operation, ids.len())), Outcome::Bulk(BulkOutcome::Unfinished));
+    assert_eq!(rig.apply(run(operation, ids.len())), Outcome::Bulk(BulkOutcome::Unfinished));
 }
 
 /// Applies entries while work is due, and continues from a snapshot before each one.
-fn finish(machine: &mut Machine) {
-    while machine.next_wake_ms().is_some_and(|at| at <= machine.now()) {
-        let mut restore = Restore::new();
-        machine.records().for_each(|record| restore.push(&record).unwrap());
-        let restored = restore.finish().unwrap();
-        assert_eq!(restored.bulk, machine.bulk);
-        *machine = restored;
-        apply(machine, Command::Tick);
+fn finish(rig: &mut Rig) {
+    while rig.is_work_due() {
+        rig.restore();
+        rig.apply(Command::Tick);
     }
-    machine.assert_consistent();
+    rig.machine.assert_consistent();
 }
 
 #[test]
@@ -98,7 +85,7 @@ fn result_equals_that_of_one_entry() {
                 },
             }
         });
-        (0..8).for_each(|number| drop(apply(&mut stepwise, Command::CloseBatch(id(number)))));
+        (0..8).for_each(|number| drop(stepwise.apply(Command::CloseBatch(id(number)))));
         let steps = [
             (Action::RunNow, 300, Command::RunNow as fn(_) -> _),
             (Action::Cancel, 800, Command::CancelJob),
@@ -115,11 +102,11 @@ fn result_equals_that_of_one_entry() {
             start(&mut stepwise, operation, action, &ids);
             finish(&mut stepwise);
             ids.reverse();
-            apply(&mut at_once, whole(ids));
+            at_once.apply(whole(ids));
             finish(&mut at_once);
             for id in &all {
                 let state =
-                    |it: &Machine| it.job(*id).map(|it| (it.status, it.waits(), it.is_held()));
+                    |it: &Rig| it.machine.job(*id).map(|it| (it.status, it.waits(), it.is_held()));
                 assert_eq!(state(&stepwise), state(&at_once), "seed {seed}, step {operation}");
             }
         }
@@ -128,82 +115,72 @@ fn result_equals_that_of_one_entry() {
 
 #[test]
 fn only_other_queues_start_jobs_meanwhile() {
-    let (mut machine, ids) = with_jobs(1000, |_| Options::default());
-    apply(&mut machine, Command::SubmitJob(vec![job(1000, "other", Options::default())]));
-    let (worker, incarnation) = (WorkerId::new("w").unwrap(), Incarnation(1));
-    let (serves, tags) = (Serves::Commands, Tags::default());
-    let new =
-        Registration { worker: worker.clone(), incarnation, slots: 8, serves, tags, gave_up: None };
-    apply(&mut machine, Command::RegisterWorker(new));
-    let chosen = |machine: &Machine| -> Vec<JobId> {
-        schedule(machine, &|_, _| true, &Proposed::default(), 8).iter().map(|it| it.job).collect()
-    };
-    start(&mut machine, 0, Action::Cancel, &ids[1..]);
-    assert_eq!(chosen(&machine), [id(1000)]);
-    let outdated = Command::AssignJob(vec![Pair { job: id(999), worker, incarnation }]);
-    assert_eq!(apply(&mut machine, outdated), Outcome::Assigned(0));
-    finish(&mut machine);
-    assert_eq!(chosen(&machine), [id(0), id(1000)]);
+    let (mut rig, ids) = with_jobs(1000, |_| Options::default());
+    rig.apply(Command::SubmitJob(vec![job(1000, "other", Options::default())]));
+    rig.register_commands("w", 8);
+    start(&mut rig, 0, Action::Cancel, &ids[1..]);
+    assert_eq!(rig.scheduled(), [id(1000)]);
+    let outdated = Command::AssignJob(vec![Pair { job: id(999), ..pair(0, "w", 1) }]);
+    assert_eq!(rig.apply(outdated), Outcome::Assigned(0));
+    finish(&mut rig);
+    assert_eq!(rig.scheduled(), [id(0), id(1000)]);
 }
 
 #[test]
 fn repeated_commands_change_nothing() {
-    let (mut machine, ids) = with_jobs(2, |_| Options::default());
+    let (mut rig, ids) = with_jobs(2, |_| Options::default());
     let listed = [id(7), ids[1], ids[0]];
-    apply(&mut machine, Command::CancelJob(vec![ids[0]]));
-    start(&mut machine, 0, Action::Retry, &listed);
-    apply(&mut machine, Command::CancelJob(ids));
-    apply(&mut machine, stage(0, Action::Retry, 0, &listed));
+    rig.apply(Command::CancelJob(vec![ids[0]]));
+    start(&mut rig, 0, Action::Retry, &listed);
+    rig.apply(Command::CancelJob(ids));
+    rig.apply(stage(0, Action::Retry, 0, &listed));
     let rejected = vec![(0, Rejection::NotFound), (1, Rejection::Status(Status::Pending))];
     let finished =
         Outcome::Bulk(BulkOutcome::Finished { action: Action::Retry, rejected, more: false });
     for _ in 0..2 {
-        assert_eq!(apply(&mut machine, run(0, 3)), finished);
+        assert_eq!(rig.apply(run(0, 3)), finished);
     }
-    assert_eq!(machine.counts().cancelled, 2);
+    assert_eq!(rig.machine.counts().cancelled, 2);
 }
 
 #[test]
 fn incomplete_list_never_runs() {
-    let (mut machine, ids) = with_jobs(4, |_| Options::default());
-    apply(&mut machine, stage(0, Action::Cancel, 0, &ids[..2]));
+    let (mut rig, ids) = with_jobs(4, |_| Options::default());
+    rig.apply(stage(0, Action::Cancel, 0, &ids[..2]));
     for wrong in
         [stage(0, Action::Cancel, 3, &ids[3..]), stage(0, Action::Purge, 2, &ids[2..]), run(0, 4)]
     {
-        assert_eq!(apply(&mut machine, wrong), Outcome::Bulk(BulkOutcome::Mismatch));
+        assert_eq!(rig.apply(wrong), Outcome::Bulk(BulkOutcome::Mismatch));
     }
-    assert_eq!(machine.next_wake_ms(), Some(Millis(60_000)));
-    machine.apply(
-        machine.applied_index().next(),
-        &Stamped { now: Millis(60_000), command: Command::Tick },
-    );
+    assert_eq!(rig.machine.next_wake_ms(), Some(Millis(rig.now + 60_000)));
+    rig.pass(60_000);
     for late in [stage(0, Action::Cancel, 2, &ids[2..]), run(0, 2)] {
-        assert_eq!(apply(&mut machine, late), Outcome::Bulk(BulkOutcome::NotFound));
+        assert_eq!(rig.apply(late), Outcome::Bulk(BulkOutcome::NotFound));
     }
-    assert_eq!(machine.counts().pending, 4);
+    assert_eq!(rig.machine.counts().pending, 4);
 }
 
 #[test]
 fn submitter_cannot_block_or_run_the_operation_of_an_admin() {
-    let (mut machine, ids) = with_jobs(1, |_| Options::default());
+    let (mut rig, ids) = with_jobs(1, |_| Options::default());
     let by = By { name: "web".into(), token: "t0000001".parse().ok() };
     let signed = |command| Command::By(by.clone(), Box::new(command));
     for operation in 0..=64 {
-        let outcome = apply(&mut machine, signed(stage(operation, Action::Cancel, 0, &[])));
+        let outcome = rig.apply(signed(stage(operation, Action::Cancel, 0, &[])));
         assert_eq!(outcome == Outcome::Bulk(BulkOutcome::Exhausted), operation == 64);
     }
-    start(&mut machine, 65, Action::Cancel, &ids);
-    assert_eq!(apply(&mut machine, signed(run(65, 1))), Outcome::Bulk(BulkOutcome::NotFound));
-    finish(&mut machine);
-    assert_eq!(machine.counts().cancelled, 1);
+    start(&mut rig, 65, Action::Cancel, &ids);
+    assert_eq!(rig.apply(signed(run(65, 1))), Outcome::Bulk(BulkOutcome::NotFound));
+    finish(&mut rig);
+    assert_eq!(rig.machine.counts().cancelled, 1);
 }
 
 #[test]
 fn only_reported_operations_are_evicted() {
-    let (mut machine, ids) = with_jobs(1, |_| Options::default());
-    (0..64).for_each(|operation| start(&mut machine, operation, Action::Cancel, &ids));
+    let (mut rig, ids) = with_jobs(1, |_| Options::default());
+    (0..64).for_each(|operation| start(&mut rig, operation, Action::Cancel, &ids));
     let another = stage(64, Action::Cancel, 0, &ids);
-    assert_eq!(apply(&mut machine, another.clone()), Outcome::Bulk(BulkOutcome::Exhausted));
-    apply(&mut machine, run(5, 1));
-    assert_eq!(apply(&mut machine, another), Outcome::Bulk(BulkOutcome::Unfinished));
+    assert_eq!(rig.apply(another.clone()), Outcome::Bulk(BulkOutcome::Exhausted));
+    rig.apply(run(5, 1));
+    assert_eq!(rig.apply(another), Outcome::Bulk(BulkOutcome::Unfinished));
 }

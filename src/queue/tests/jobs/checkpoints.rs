@@ -1,4 +1,4 @@
-//! Tests of steps, cursors and their limits.
+//! Steps, cursors and their limits.
 
 use bytes::Bytes;
 
@@ -8,13 +8,18 @@ use crate::jobs::checkpoints::limits::{
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Limits, Outcome, RetryOutcome};
-use crate::jobs::job::{Status, Verdict};
+use crate::jobs::job::{Serves, Status, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
-use crate::queue::tests::workers::leases::{Rig, id};
+use crate::queue::tests::builders::{command_with, id, registration};
+use crate::queue::tests::rig::Rig;
+use crate::types::Level;
 
 fn running(retries: u32) -> Rig {
-    Rig::running(None, [Options { retries, backoff_ms: 0, ..Options::default() }])
+    let mut rig = Rig::restoring(Level::RESILIENCE).with_worker(4);
+    rig.submit(command_with(1, Options { retries, backoff_ms: 0, ..Options::default() }));
+    rig.assign_one(1, "w", 1);
+    rig
 }
 
 fn step(rig: &Rig, name: &str, value: impl Into<Bytes>) -> CheckpointWrite {
@@ -48,12 +53,12 @@ fn write(rig: &mut Rig, writes: impl IntoIterator<Item = CheckpointWrite>) -> Ve
 }
 
 fn saved(rig: &Rig) -> Vec<String> {
-    let all = rig.0.job(id(1)).unwrap().checkpoints().into_iter();
+    let all = rig.machine.job(id(1)).unwrap().checkpoints().into_iter();
     all.map(|it| format!("{}={}", it.name, String::from_utf8_lossy(&it.value))).collect()
 }
 
 fn fail(rig: &mut Rig) {
-    assert!(rig.report(1, Verdict::failed("no".into()), NextStep::Usual));
+    assert!(rig.try_report(1, Verdict::failed("no".into()), NextStep::Usual));
 }
 
 #[test]
@@ -63,7 +68,7 @@ fn a_step_keeps_its_first_value() {
         [step(rig, "b", "1"), step(rig, "b", "1"), step(rig, "b", "2"), step(rig, "a", "")];
     assert_eq!(write(rig, writes), ["ok", "ok", "conflict", "ok"]);
     fail(rig);
-    rig.assign(1);
+    rig.try_assign(1);
     let writes = [step(rig, "b", "2"), CheckpointWrite { name: "b".into(), ..cursor(rig, 1, "1") }];
     assert_eq!(write(rig, writes), ["conflict", "conflict"]);
     assert_eq!(saved(rig), ["b=1", "a="]);
@@ -75,7 +80,7 @@ fn only_the_running_attempt_writes() {
     let old = [step(rig, "a", "1"), cursor(rig, 1, "1"), claim(rig, "a", 1)];
     fail(rig);
     assert_eq!(write(rig, old.clone()), ["stale"; 3]);
-    rig.assign(1);
+    rig.try_assign(1);
     assert_eq!(write(rig, old), ["stale"; 3]);
     assert!(saved(rig).is_empty());
 }
@@ -99,7 +104,7 @@ fn a_name_is_used_once_in_each_attempt() {
     let writes = [claim(rig, "a", 1), claim(rig, "a", 2), save(2), save(1), claim(rig, "a", 3)];
     assert_eq!(write(rig, writes), ["ok", "ok", "ok", "conflict", "conflict"]);
     fail(rig);
-    rig.assign(1);
+    rig.try_assign(1);
     let writes = [4, 4, 5].map(|call| claim(rig, "a", call));
     assert_eq!(write(rig, writes), ["value", "value", "conflict"]);
 }
@@ -110,8 +115,8 @@ fn only_progress_restores_the_attempts_that_lost_workers_use() {
     let mut incarnations = 2..;
     let mut lose_after = |rig: &mut Rig, save: CheckpointWrite| {
         assert_eq!(write(rig, [save]), ["ok"]);
-        rig.register(incarnations.next().unwrap(), None, &[]);
-        rig.assign(1);
+        rig.register(registration("w", incarnations.next().unwrap(), 4, Serves::Commands));
+        rig.try_assign(1);
     };
     for number in 1..=5 {
         lose_after(rig, step(rig, &number.to_string(), ""));
@@ -131,7 +136,7 @@ fn only_a_successful_restart_discards_checkpoints() {
     assert_ne!(rig.apply(restart.clone()), Outcome::Retried(retried.clone()));
     fail(rig);
     assert_eq!(rig.apply(Command::RetryJob(vec![id(1)])), Outcome::Retried(retried.clone()));
-    rig.assign(1);
+    rig.try_assign(1);
     assert_eq!(saved(rig), ["a=1"]);
     fail(rig);
     assert_eq!(rig.apply(restart), Outcome::Retried(retried));
@@ -162,7 +167,7 @@ fn limits_hold_at_their_values() {
 fn a_full_queue_has_some_room_for_checkpoints() {
     let rig = &mut running(0);
     write(rig, [step(rig, "filler", vec![0; 40_000])]);
-    let resident_bytes_max = rig.0.resident_bytes();
+    let resident_bytes_max = rig.machine.resident_bytes();
     rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));
     let writes = ["a", "b"].map(|name| step(rig, name, vec![0; 8000]));
     assert_eq!(write(rig, writes), ["ok", "exhausted"]);

@@ -10,16 +10,18 @@ use crate::jobs::job::{
 };
 use crate::jobs::output_layout::Layout;
 use crate::queue::job::weight;
-use crate::queue::tests::support::{
-    Rig, command, id, pair, payload, queue, registration, update, worker,
+use crate::queue::machine::Machine;
+use crate::queue::tests::builders::{
+    command, id, pair, payload, queue, registration, update, worker,
 };
+use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, Incarnation, Index, JobId, Millis};
 
 #[test]
 fn submit_new_id_creates_a_pending_job() {
     let mut rig = Rig::new();
     assert_eq!(rig.submit(payload(1, "mail", b"hello")), SubmitOutcome::Created);
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!((view.status, view.attempt, view.created_ms), (Status::Pending, 1, Millis(1_000)));
     assert_eq!(view.body, Some(Body::Payload(Bytes::from_static(b"hello"))));
     assert_eq!(
@@ -36,7 +38,7 @@ fn submit_preserves_command_arguments() {
     let words: Vec<String> = ["sh", "-c", "", "é \n", ""].map(String::from).into();
     let body = Body::Command(words);
     rig.submit(NewJob { id: id(1), queue: queue("q"), body: body.clone(), options: None });
-    assert_eq!(rig.machine.view(id(1)).unwrap().body, Some(body));
+    assert_eq!(rig.view(1).body, Some(body));
 }
 
 #[test]
@@ -125,7 +127,7 @@ fn assign_pending_job_runs_under_the_entrys_token() {
     // The first pair is invalid. The others keep the fences of their own positions.
     assert_eq!(rig.assign(vec![pair(9, "w", 1), pair(1, "w", 1), pair(2, "w", 1)]), 2);
     let index = rig.machine.applied_index();
-    let view = rig.machine.view(id(2)).unwrap();
+    let view = rig.view(2);
     assert_eq!(view.status, Status::Running);
     assert_eq!(view.fence, Some(Fence::new(index, 2)));
     assert_eq!((view.worker, view.started_ms), (Some(worker("w")), Some(Millis(5_000))));
@@ -171,7 +173,7 @@ fn assign_that_no_longer_fits_is_skipped() {
         assert_eq!(rig.assign(vec![pair(number, name, start)]), 0, "{why}");
     }
     assert_eq!(rig.assign(vec![pair(7, "mailer", 1), pair(2, "w", 1), pair(3, "w", 1)]), 2);
-    assert_eq!(rig.machine.job(id(3)).unwrap().status, Status::Pending);
+    assert_eq!(rig.status(3), Status::Pending);
 }
 
 #[test]
@@ -185,7 +187,7 @@ fn assign_beyond_the_last_token_of_an_entry_is_skipped() {
     assert_eq!(rig.assign(pairs), 1);
     let index = rig.machine.applied_index();
     assert_eq!(rig.machine.job(id(1)).unwrap().fence(), Some(Fence::new(index, 4095)));
-    assert_eq!(rig.machine.job(id(2)).unwrap().status, Status::Pending);
+    assert_eq!(rig.status(2), Status::Pending);
 }
 
 #[test]
@@ -197,12 +199,12 @@ fn report_under_the_current_token_ends_the_job_and_frees_the_slot() {
     rig.now = 9_000;
     assert_eq!(rig.report(update(1, fence, true)), UpdateOutcome::Applied);
     assert_eq!(rig.events, [Event::Ended { job: id(1), status: Status::Completed }]);
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!((view.status, view.exit_code), (Status::Completed, Some(0)));
     assert_eq!((&view.output[..], view.finished_ms), (&b"said\n"[..], Some(Millis(9_000))));
     let fence = rig.assign_one(2, "w", 1);
     assert_eq!(rig.report(update(2, fence, false)), UpdateOutcome::Applied);
-    let view = rig.machine.view(id(2)).unwrap();
+    let view = rig.view(2);
     assert_eq!((view.status, view.error.as_deref()), (Status::Failed, Some("exit code 1")));
 }
 
@@ -283,7 +285,7 @@ fn report_with_long_output_and_error_is_cut() {
         layout: Layout::NONE,
     };
     rig.report(StatusUpdate { job: id(1), fence, verdict });
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!((view.output.len(), view.output.last()), (OUTPUT_BYTES_MAX, Some(&b'!')));
     assert!(view.output_cut);
     assert_eq!(view.error.unwrap().len(), ERROR_BYTES_MAX);
@@ -315,7 +317,7 @@ fn cancel_pending_or_running_job_ends_it_now() {
         Event::Withdrawn { worker: worker("w"), incarnation: Incarnation(1), job: id(1), fence };
     let ended = |number| Event::Ended { job: id(number), status: Status::Cancelled };
     assert_eq!(rig.events, [withdrawn, ended(1)]);
-    assert!(rig.machine.view(id(1)).unwrap().error.is_some());
+    assert!(rig.view(1).error.is_some());
     assert!(matches!(
         rig.report(update(1, fence, true)),
         UpdateOutcome::StaleFence { status: Status::Cancelled, .. }
@@ -349,7 +351,7 @@ fn clock_never_goes_back() {
     rig.now = 1_000;
     rig.submit_commands([2]);
     assert_eq!(rig.machine.now(), Millis(3_600_000));
-    assert_eq!(rig.machine.view(id(2)).unwrap().created_ms, Millis(3_600_000));
+    assert_eq!(rig.view(2).created_ms, Millis(3_600_000));
 }
 
 #[test]
@@ -416,5 +418,5 @@ fn is_known_is_false_for_unknown_jobs() {
 #[test]
 fn machine_crosses_threads() {
     fn crosses<T: Send + Sync + 'static>() {}
-    crosses::<crate::queue::machine::Machine>();
+    crosses::<Machine>();
 }

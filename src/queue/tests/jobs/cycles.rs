@@ -1,16 +1,18 @@
-//! Cycle detection gives each job of an entry the same result as a naive search for that job alone.
+//! Cycle detection: its cost, and that each job of an entry gets the result of a naive search.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::jobs::command::{Command, Outcome, RetryOutcome, Stamped, SubmitOutcome};
+use crate::jobs::command::{Command, Outcome, RetryOutcome, SubmitOutcome};
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
+use crate::queue::apply::cycle_search_cost::ENTRY_LOOKS_MAX;
 use crate::queue::index::dependencies::CYCLE_JOBS_MAX;
 use crate::queue::machine::Machine;
+use crate::queue::tests::builders::{command, command_with, id};
 use crate::queue::tests::formats::replay::Rng;
-use crate::queue::tests::support::{command, id};
-use crate::types::{JobId, Millis};
+use crate::queue::tests::rig::Rig;
+use crate::types::JobId;
 
 /// The result of a cycle search for a batch member with prerequisites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,20 +76,15 @@ fn of_submit(outcome: &SubmitOutcome, callback: JobId) -> Found {
     }
 }
 
-fn apply(machine: &mut Machine, command: Command) -> Outcome {
-    let stamped = Stamped { now: Millis(1_000), command };
-    machine.apply(machine.applied_index().next(), &stamped).outcome
-}
-
-fn submit(machine: &mut Machine, jobs: Vec<NewJob>) -> Vec<SubmitOutcome> {
-    let Outcome::Submitted(outcomes) = apply(machine, Command::SubmitJob(jobs)) else { panic!() };
+fn submit(rig: &mut Rig, jobs: Vec<NewJob>) -> Vec<SubmitOutcome> {
+    let Outcome::Submitted(outcomes) = rig.apply(Command::SubmitJob(jobs)) else { panic!() };
     outcomes
 }
 
 fn tied(number: u64, batch: Option<u64>, after: Vec<u64>, hold: bool) -> NewJob {
     let after = JobIds::new(after.into_iter().map(id));
     let options = Options { batch: batch.map(id), after, hold, ..Options::default() };
-    NewJob { options: Options::shared(options), ..command(number) }
+    command_with(number, options)
 }
 
 /// Number of callbacks, numbered from 1: either a few that an entry uses repeatedly, or about one
@@ -111,15 +108,15 @@ fn some_tied(rng: &mut Rng, callbacks: u64, first: u64, count: u64) -> Vec<NewJo
 }
 
 /// Creates callbacks, some jobs, and `waiting` dependents of the first callback.
-fn queue(rng: &mut Rng, callbacks: u64, waiting: u64) -> (Machine, u64) {
-    let mut machine = Machine::new();
+fn queue(rng: &mut Rng, callbacks: u64, waiting: u64) -> (Rig, u64) {
+    let mut rig = Rig::new().unchecked();
     let mut jobs: Vec<NewJob> =
         (1..=callbacks).map(|number| tied(number, None, Vec::new(), true)).collect();
     jobs.extend((100..140).map(command));
     let many = 1 + rng.below(callbacks);
     jobs.extend((140..140 + waiting).map(|number| tied(number, None, vec![many], false)));
-    assert!(submit(&mut machine, jobs).iter().all(|it| *it == SubmitOutcome::Created));
-    (machine, 140 + waiting)
+    assert!(submit(&mut rig, jobs).iter().all(|it| *it == SubmitOutcome::Created));
+    (rig, 140 + waiting)
 }
 
 /// Initial number of dependents: either a few, or close to the search limit.
@@ -139,9 +136,10 @@ fn jobs_of_one_entry_are_judged_as_if_each_came_alone() {
         let mut expected = Vec::new();
         for new in &entry {
             let options = new.options.as_deref().unwrap_or(Options::NONE);
-            let is_known = options.after.as_slice().iter().all(|id| alone.job(*id).is_some());
+            let is_known =
+                options.after.as_slice().iter().all(|id| alone.machine.job(*id).is_some());
             let found = options.batch.filter(|_| is_known).map(|callback| {
-                (callback, plain_search(&alone, callback, options.after.as_slice()))
+                (callback, plain_search(&alone.machine, callback, options.after.as_slice()))
             });
             let outcome = submit(&mut alone, vec![new.clone()]).remove(0);
             if let Some((callback, found)) = found {
@@ -163,8 +161,11 @@ fn jobs_of_one_entry_are_judged_as_if_each_came_alone() {
                 "seed {seed}: {outcome:?}, {expected:?} for {new:?}"
             );
         }
-        assert!(together.dependencies().edges().eq(alone.dependencies().edges()), "seed {seed}");
-        together.assert_consistent();
+        assert!(
+            together.machine.dependencies().edges().eq(alone.machine.dependencies().edges()),
+            "seed {seed}"
+        );
+        together.machine.assert_consistent();
     }
     assert!(seen.iter().all(|count| *count > 5), "nobody, a waiter, too many: {seen:?}");
 }
@@ -178,8 +179,8 @@ fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
         let (mut alone, first) = queue(&mut rng, callbacks(seed), waiting);
         submit(&mut alone, some_tied(&mut rng, callbacks(seed), first, 70));
         let ids: Vec<JobId> =
-            (first..first + 70).map(id).filter(|id| alone.job(*id).is_some()).collect();
-        apply(&mut alone, Command::CancelJob(ids.clone()));
+            (first..first + 70).map(id).filter(|id| alone.machine.job(*id).is_some()).collect();
+        alone.apply(Command::CancelJob(ids.clone()));
         // Jobs submitted in between create new cycles.
         submit(
             &mut alone,
@@ -187,21 +188,22 @@ fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
                 .map(|at| tied(first + 200 + at, Some(at), vec![1 + at % callbacks(seed)], false))
                 .collect(),
         );
-        while alone.next_wake_ms().is_some() {
-            apply(&mut alone, Command::Tick);
+        while alone.machine.next_wake_ms().is_some() {
+            alone.apply(Command::Tick);
         }
         let mut together = alone.clone();
         let mut expected = Vec::new();
         for id in &ids {
-            let job = alone.job(*id).unwrap();
-            let is_earlier =
-                |other: &JobId| alone.job(*other).is_some_and(|it| it.sequence < job.sequence);
+            let job = alone.machine.job(*id).unwrap();
+            let is_earlier = |other: &JobId| {
+                alone.machine.job(*other).is_some_and(|it| it.sequence < job.sequence)
+            };
             let after: Vec<JobId> =
                 job.options().after.as_slice().iter().copied().filter(is_earlier).collect();
-            let found =
-                job.batch().map(|(callback, _)| (callback, plain_search(&alone, callback, &after)));
-            let Outcome::Retried(mut outcomes) = apply(&mut alone, Command::RetryJob(vec![*id]))
-            else {
+            let found = job
+                .batch()
+                .map(|(callback, _)| (callback, plain_search(&alone.machine, callback, &after)));
+            let Outcome::Retried(mut outcomes) = alone.apply(Command::RetryJob(vec![*id])) else {
                 panic!()
             };
             let outcome = outcomes.remove(0);
@@ -217,12 +219,15 @@ fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
             expected.push(outcome);
         }
         assert_eq!(
-            apply(&mut together, Command::RetryJob(ids)),
+            together.apply(Command::RetryJob(ids)),
             Outcome::Retried(expected),
             "seed {seed}"
         );
-        assert!(together.dependencies().edges().eq(alone.dependencies().edges()), "seed {seed}");
-        together.assert_consistent();
+        assert!(
+            together.machine.dependencies().edges().eq(alone.machine.dependencies().edges()),
+            "seed {seed}"
+        );
+        together.machine.assert_consistent();
     }
     assert!(seen.iter().all(|count| *count > 5), "nobody, a waiter, too many: {seen:?}");
 }
@@ -230,7 +235,7 @@ fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
 #[test]
 fn first_member_of_each_batch_gets_the_same_search_budget() {
     let max = CYCLE_JOBS_MAX as u64;
-    let mut machine = Machine::new();
+    let mut rig = Rig::new().unchecked();
     // The batches have from one fewer to two more dependents than the search limit.
     let waits_for = |at: u64| (1..=4).filter(|batch| at < max + batch - 2).collect::<Vec<_>>();
     let mut jobs: Vec<NewJob> = (1..=9).map(|number| tied(number, None, vec![], true)).collect();
@@ -242,15 +247,39 @@ fn first_member_of_each_batch_gets_the_same_search_budget() {
     // The same with one job too many.
     jobs.extend([tied(22, Some(8), vec![7], false), tied(23, Some(8), vec![7], false)]);
     jobs.extend((0..max - 3).map(|at| tied(10_000 + at, None, vec![8], false)));
-    assert!(submit(&mut machine, jobs).iter().all(|it| *it == SubmitOutcome::Created));
+    assert!(submit(&mut rig, jobs).iter().all(|it| *it == SubmitOutcome::Created));
 
     let batches = [1, 2, 3, 4, 5, 7];
-    let search = |batch: &u64| plain_search(&machine, id(*batch), &[id(11)]);
+    let search = |batch: &u64| plain_search(&rig.machine, id(*batch), &[id(11)]);
     let expected: Vec<Found> = batches.iter().map(search).collect();
     let (nobody, too_many) = (Found::Nobody, Found::TooMany);
     assert_eq!(expected, [nobody, nobody, too_many, too_many, nobody, too_many]);
     let new = |batch: &u64| tied(20_000 + batch, Some(*batch), vec![11], false);
-    let outcomes = submit(&mut machine, batches.iter().map(new).collect());
+    let outcomes = submit(&mut rig, batches.iter().map(new).collect());
     let judged = outcomes.iter().zip(batches).map(|(it, batch)| of_submit(it, id(batch)));
     assert_eq!(judged.collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn batches_for_whose_ends_thousands_wait_are_joined_a_few_at_a_time() {
+    let most = (ENTRY_LOOKS_MAX / CYCLE_JOBS_MAX) as u64;
+    let batches = |count| (0..count).map(id).collect::<Vec<JobId>>();
+    let opened = (0..most + 8)
+        .map(|number| command_with(number, Options { hold: true, ..Options::default() }));
+    let after = JobIds::new((0..most + 8).map(id));
+    let waits =
+        |number| command_with(number, Options { after: after.clone(), ..Options::default() });
+    let mut rig = Rig::new().unchecked();
+    let mut submit = |jobs: Vec<NewJob>| {
+        rig.apply(Command::SubmitJob(jobs));
+        rig.machine.is_too_much_to_join(&batches(most + 8))
+    };
+    assert!(!submit(opened.collect()), "nobody waits");
+    assert!(!submit((1_000..1_100).map(waits).collect()), "many batches, and few that wait");
+    assert!(submit((2_000..2_000 + CYCLE_JOBS_MAX as u64).map(waits).collect()));
+    assert!(!rig.machine.is_too_much_to_join(&batches(most - 1)));
+    // Consecutive members share one search; alternating batches restart it.
+    let by_turns: Vec<JobId> = (0..1_000).map(|at| id(at % 2)).collect();
+    assert!(!rig.machine.is_too_much_to_join(&[id(0); 1_000]));
+    assert!(rig.machine.is_too_much_to_join(&by_turns));
 }

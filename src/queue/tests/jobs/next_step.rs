@@ -6,23 +6,12 @@ use crate::jobs::command::{
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::job::Status;
-use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
+use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX, UniqueUntil};
-use crate::queue::tests::scheduler::groups::{NONE, rig, with};
-use crate::queue::tests::support::{Rig, id, update};
+use crate::queue::tests::builders::id;
+use crate::queue::tests::rig::NONE;
+use crate::queue::tests::scheduler::groups::{rig, submit_to, with};
 use crate::types::{Fence, UniqueKey};
-
-impl Rig {
-    pub(crate) fn fail(&mut self, number: u64, next: NextStep) {
-        let report = AttemptReport::new(update(number, self.fence(number), false), next);
-        let outcome = self.apply(Command::ReportAttempts(vec![report]));
-        assert_eq!(outcome, Outcome::Updated(vec![UpdateOutcome::Applied]));
-    }
-
-    fn status_of(&self, number: u64) -> Status {
-        self.machine.job(id(number)).unwrap().status
-    }
-}
 
 #[test]
 fn final_report_and_final_exit_code_skip_the_retries() {
@@ -37,14 +26,14 @@ fn final_report_and_final_exit_code_skip_the_retries() {
     // Each attempt exits with code 1.
     rig.finish(2, false);
     rig.finish(3, false);
-    let statuses = [1, 2, 3].map(|number| rig.status_of(number));
+    let statuses = [1, 2, 3].map(|number| rig.status(number));
     assert_eq!(statuses, [Status::Failed, Status::Failed, Status::Pending]);
 }
 
 #[test]
 fn retry_after_waits_exactly_uses_no_attempt_and_is_bounded() {
     let mut rig = rig(9);
-    rig.submit_to(1, &[""]);
+    submit_to(&mut rig, 1, &[""]);
     rig.submit(with(2, "", Options { after: JobIds::new([id(1)]), ..Options::default() }));
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::RetryAfter(5_000));
@@ -55,15 +44,15 @@ fn retry_after_waits_exactly_uses_no_attempt_and_is_bounded() {
         assert_eq!(rig.start(), [1]);
         rig.fail(1, NextStep::RetryAfter(0));
     }
-    assert_eq!((rig.start(), rig.status_of(2)), (vec![1], Status::Pending));
+    assert_eq!((rig.start(), rig.status(2)), (vec![1], Status::Pending));
     rig.fail(1, NextStep::RetryAfter(0));
-    assert_eq!(rig.status_of(1), Status::Failed);
+    assert_eq!(rig.status(1), Status::Failed);
 }
 
 #[test]
 fn hold_blocks_only_its_group_and_outlives_its_job() {
     let mut rig = rig(1);
-    rig.submit_to(1, &["a", "a", "b"]);
+    submit_to(&mut rig, 1, &["a", "a", "b"]);
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::HoldGroup(5_000));
     rig.cancel(1);
@@ -78,7 +67,7 @@ fn hold_blocks_only_its_group_and_outlives_its_job() {
 #[test]
 fn run_now_ends_delays_and_holds_but_not_dependencies() {
     let mut rig = rig(9);
-    rig.submit_to(1, &["a"]);
+    submit_to(&mut rig, 1, &["a"]);
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::HoldGroup(60_000));
     let later = || Options { delay_ms: Some(60_000), ..Options::default() };
@@ -98,7 +87,7 @@ fn run_now_ends_delays_and_holds_but_not_dependencies() {
 #[test]
 fn note_applies_only_to_its_own_attempt() {
     let mut rig = rig(9);
-    rig.submit_to(1, &[""]);
+    submit_to(&mut rig, 1, &[""]);
     rig.start();
     let note = |fence| {
         Command::NoteAttempt(AttemptNote::new(id(1), fence, Note::Next(NextStep::RetryAfter(10))))
@@ -109,7 +98,7 @@ fn note_applies_only_to_its_own_attempt() {
     rig.pass(10);
     assert_eq!(rig.start(), [1]);
     rig.finish(1, false);
-    assert_eq!(rig.status_of(1), Status::Failed);
+    assert_eq!(rig.status(1), Status::Failed);
 }
 
 #[test]
@@ -163,15 +152,15 @@ fn run_now_restarts_the_ttl_of_a_delayed_job() {
     rig.pass(500);
     rig.apply(Command::RunNow(vec![id(1)]));
     rig.pass(999);
-    assert_eq!(rig.status_of(1), Status::Pending);
+    assert_eq!(rig.status(1), Status::Pending);
     rig.pass(1);
-    assert_eq!(rig.status_of(1), Status::Failed);
+    assert_eq!(rig.status(1), Status::Failed);
 }
 
 #[test]
 fn error_names_the_prerequisite_that_failed_or_was_cancelled() {
     let mut rig = rig(9);
-    rig.submit_to(1, &["", ""]);
+    submit_to(&mut rig, 1, &["", ""]);
     for (number, other) in [(3, 1), (4, 2)] {
         let after = JobIds::new([id(other)]);
         rig.submit(with(number, "", Options { after, ..Options::default() }));

@@ -6,16 +6,12 @@ use crate::jobs::intake::Extension;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
-use crate::queue::snapshot::restore::Restore;
-use crate::queue::tests::support::{Rig, command, id, pair, queue, update, worker};
+use crate::queue::tests::builders::{command, command_with, id, pair, queue, update, worker};
+use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{Incarnation, Level, Millis, QueueName, UniqueKey};
 
 /// The default `kill_after`, and one lease.
 const GRACE_MS: u64 = 8000;
-
-fn job(number: u64, options: Options) -> NewJob {
-    NewJob { options: Options::shared(options), ..command(number) }
-}
 
 fn after(other: u64, policy: AfterFailed) -> Options {
     Options { after: JobIds::new([id(other)]), after_failed: Some(policy), ..Options::default() }
@@ -26,45 +22,31 @@ fn unique() -> Options {
 }
 
 fn rig(jobs: impl IntoIterator<Item = NewJob>) -> Rig {
-    let mut rig = Rig::new();
-    rig.machine.apply_level(rig.machine.applied_index().next(), Level::ORDERING);
-    rig.register_commands("w", 64);
-    for job in jobs {
-        assert_eq!(rig.submit(job), SubmitOutcome::Created);
-    }
+    let mut rig = Rig::at(Level::ORDERING).with_worker(64);
+    rig.submit_all(jobs);
     rig
 }
 
 /// A closed batch: the callback 1, and the members 2 and 3.
 fn batch(policy: AfterFailed) -> Rig {
-    let member = |number| job(number, Options { batch: Some(id(1)), ..Options::default() });
-    let callback = job(1, Options { hold: true, after_failed: Some(policy), ..Options::default() });
+    let member =
+        |number| command_with(number, Options { batch: Some(id(1)), ..Options::default() });
+    let callback =
+        command_with(1, Options { hold: true, after_failed: Some(policy), ..Options::default() });
     let mut rig = rig([callback, member(2), member(3)]);
     rig.apply(Command::CloseBatch(id(1)));
     rig
 }
 
-fn run(rig: &mut Rig, number: u64, completes: bool) {
-    let fence = rig.assign_one(number, "w", 1);
-    rig.report(update(number, fence, completes));
-}
-
 fn retry(rig: &mut Rig, number: u64) {
-    let outcome = rig.apply(Command::RetryJob(vec![id(number)]));
-    assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried]));
-}
-
-fn status(rig: &Rig, number: u64) -> Status {
-    rig.machine.job(id(number)).unwrap().status
+    assert_eq!(rig.retry(number), RetryOutcome::Retried);
 }
 
 /// Checks that a job cannot start, and that a snapshot keeps that state. Returns what `why` says.
 fn blocked(rig: &mut Rig, number: u64) -> String {
     assert_eq!(rig.assign(vec![pair(number, "w", 1)]), 0, "job {number} starts");
-    assert_eq!(status(rig, number), Status::Pending);
-    let mut restore = Restore::new();
-    rig.machine.records().for_each(|record| restore.push(&record).unwrap());
-    assert_eq!(restore.finish().unwrap(), rig.machine);
+    assert_eq!(rig.status(number), Status::Pending);
+    assert_eq!(restored(&rig.machine), rig.machine);
     let why = rig.machine.why(id(number)).unwrap();
     why.reasons.iter().map(|reason| why.sentence(reason)).collect()
 }
@@ -72,20 +54,20 @@ fn blocked(rig: &mut Rig, number: u64) -> String {
 #[test]
 fn retried_job_waits_until_its_failed_prerequisite_has_completed() {
     for policy in [AfterFailed::Fail, AfterFailed::Cancel] {
-        let mut rig = rig([command(1), job(2, after(1, policy))]);
-        run(&mut rig, 1, false);
+        let mut rig = rig([command(1), command_with(2, after(1, policy))]);
+        rig.run(1, false);
         retry(&mut rig, 2);
         assert!(blocked(&mut rig, 2).contains(&format!("{} (failed)", id(1))));
         retry(&mut rig, 1);
         blocked(&mut rig, 2);
-        run(&mut rig, 1, true);
-        run(&mut rig, 2, true);
+        rig.run(1, true);
+        rig.run(2, true);
     }
 }
 
 #[test]
 fn job_retried_while_its_prerequisite_is_stopping_keeps_waiting() {
-    let dependents = (2..=5).map(|number| job(number, after(1, AfterFailed::Fail)));
+    let dependents = (2..=5).map(|number| command_with(number, after(1, AfterFailed::Fail)));
     let mut rig = rig([command(1)].into_iter().chain(dependents));
     let fence = rig.assign_one(1, "w", 1);
     rig.cancel(1);
@@ -94,36 +76,36 @@ fn job_retried_while_its_prerequisite_is_stopping_keeps_waiting() {
         retry(&mut rig, number);
     }
     rig.release("w", 1, &[(1, fence)], false);
-    assert_eq!([3, 5].map(|number| status(&rig, number)), [Status::Failed; 2]);
+    assert_eq!([3, 5].map(|number| rig.status(number)), [Status::Failed; 2]);
     for number in [2, 4] {
         assert!(blocked(&mut rig, number).contains(&format!("{} (cancelled)", id(1))));
     }
     retry(&mut rig, 1);
-    run(&mut rig, 1, false);
-    assert_eq!([2, 4].map(|number| status(&rig, number)), [Status::Failed; 2]);
+    rig.run(1, false);
+    assert_eq!([2, 4].map(|number| rig.status(number)), [Status::Failed; 2]);
 }
 
 #[test]
 fn job_retried_before_all_dependents_are_notified_keeps_waiting() {
-    let dependents = (2..=900).map(|number| job(number, after(1, AfterFailed::Fail)));
+    let dependents = (2..=900).map(|number| command_with(number, after(1, AfterFailed::Fail)));
     let mut rig = rig([command(1)].into_iter().chain(dependents));
-    run(&mut rig, 1, false);
+    rig.run(1, false);
     retry(&mut rig, 2);
     assert!(rig.machine.dependencies().is_due());
     while rig.machine.dependencies().is_due() {
         rig.apply(Command::Tick);
     }
     blocked(&mut rig, 2);
-    assert!((3..=900).all(|number| status(&rig, number) == Status::Failed));
+    assert!((3..=900).all(|number| rig.status(number) == Status::Failed));
 }
 
 #[test]
 fn retry_that_would_close_a_cycle_through_a_batch_is_rejected_in_either_order() {
     for (first, second) in [(2, 3), (3, 2)] {
-        let callback = job(1, Options { hold: true, ..Options::default() });
-        let mut rig = rig([callback, job(2, after(1, AfterFailed::Fail))]);
+        let callback = command_with(1, Options { hold: true, ..Options::default() });
+        let mut rig = rig([callback, command_with(2, after(1, AfterFailed::Fail))]);
         rig.cancel(2);
-        rig.submit(job(3, Options { batch: Some(id(1)), ..after(2, AfterFailed::Fail) }));
+        rig.submit(command_with(3, Options { batch: Some(id(1)), ..after(2, AfterFailed::Fail) }));
         retry(&mut rig, first);
         let Outcome::Retried(outcomes) = rig.apply(Command::RetryJob(vec![id(second)])) else {
             panic!()
@@ -134,12 +116,12 @@ fn retry_that_would_close_a_cycle_through_a_batch_is_rejected_in_either_order() 
 
 #[test]
 fn bulk_retry_rejects_every_small_cycle() {
-    let mut rig = rig([job(1, Options { hold: true, ..Options::default() })]);
+    let mut rig = rig([command_with(1, Options { hold: true, ..Options::default() })]);
     for number in 10..20 {
-        rig.submit(job(number, after(1, AfterFailed::Fail)));
+        rig.submit(command_with(number, after(1, AfterFailed::Fail)));
         rig.cancel(number);
         let member = Options { batch: Some(id(1)), ..after(number, AfterFailed::Fail) };
-        rig.submit(job(number + 10, member));
+        rig.submit(command_with(number + 10, member));
         retry(&mut rig, number + 10);
     }
     let outcome = rig.apply(Command::RetryJob((10..20).map(id).collect()));
@@ -148,92 +130,92 @@ fn bulk_retry_rejects_every_small_cycle() {
 
 #[test]
 fn dependents_fail_with_a_job_that_is_retried_after_its_prerequisite_was_purged() {
-    let chain = (2..=4).map(|number| job(number, after(number - 1, AfterFailed::Fail)));
+    let chain = (2..=4).map(|number| command_with(number, after(number - 1, AfterFailed::Fail)));
     let mut rig = rig([command(1)].into_iter().chain(chain));
-    run(&mut rig, 1, false);
+    rig.run(1, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     let outcome = rig.apply(Command::RetryJob((2..=4).map(id).collect()));
     assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 3]));
-    assert_eq!([2, 3, 4].map(|number| status(&rig, number)), [Status::Failed; 3]);
+    assert_eq!([2, 3, 4].map(|number| rig.status(number)), [Status::Failed; 3]);
 }
 
 #[test]
 fn ignoring_prerequisites_also_skips_the_start_time() {
     for is_retried_first in [false, true] {
         let timed = Options { at_ms: Some(Millis(60_000)), ..after(1, AfterFailed::Fail) };
-        let mut rig = rig([command(1), job(2, timed)]);
-        run(&mut rig, 1, false);
+        let mut rig = rig([command(1), command_with(2, timed)]);
+        rig.run(1, false);
         if is_retried_first {
             retry(&mut rig, 2);
         }
         rig.apply(Command::RetryJobIgnoringAfter(vec![id(2)]));
-        run(&mut rig, 2, true);
+        rig.run(2, true);
     }
 }
 
 #[test]
 fn purging_the_prerequisite_fails_the_job_however_long_ago_that_was() {
     let mut rig = rig([command(1)]);
-    run(&mut rig, 1, false);
-    rig.submit(job(2, after(1, AfterFailed::Fail)));
+    rig.run(1, false);
+    rig.submit(command_with(2, after(1, AfterFailed::Fail)));
     retry(&mut rig, 2);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    assert_eq!(status(&rig, 2), Status::Failed);
+    assert_eq!(rig.status(2), Status::Failed);
     rig.now += 3_600_000;
     rig.apply(Command::Tick);
     assert!(!rig.machine.is_known(id(1)));
     retry(&mut rig, 2);
-    assert!(rig.machine.view(id(2)).unwrap().error.unwrap().contains("--ignore-after"));
+    assert!(rig.view(2).error.unwrap().contains("--ignore-after"));
     rig.apply(Command::RetryJobIgnoringAfter(vec![id(2)]));
-    run(&mut rig, 2, true);
+    rig.run(2, true);
 }
 
 #[test]
 fn retried_job_with_a_purged_prerequisite_leaves_its_key_to_the_next_job() {
     let mut rig = rig([command(1)]);
-    run(&mut rig, 1, false);
-    rig.submit(job(2, Options { unique: unique().unique, ..after(1, AfterFailed::Fail) }));
-    assert_eq!(rig.submit(job(3, unique())), SubmitOutcome::Created);
-    run(&mut rig, 3, false);
+    rig.run(1, false);
+    rig.submit(command_with(2, Options { unique: unique().unique, ..after(1, AfterFailed::Fail) }));
+    assert_eq!(rig.submit(command_with(3, unique())), SubmitOutcome::Created);
+    rig.run(3, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     let outcome = rig.apply(Command::RetryJob(vec![id(2), id(3)]));
     assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 2]));
-    assert_eq!((status(&rig, 2), status(&rig, 3)), (Status::Failed, Status::Pending));
+    assert_eq!((rig.status(2), rig.status(3)), (Status::Failed, Status::Pending));
 }
 
 #[test]
 fn purged_prerequisite_that_had_completed_does_not_block_a_retry() {
-    let mut rig = rig([command(1), job(2, after(1, AfterFailed::Fail))]);
-    run(&mut rig, 1, true);
-    run(&mut rig, 2, false);
+    let mut rig = rig([command(1), command_with(2, after(1, AfterFailed::Fail))]);
+    rig.run(1, true);
+    rig.run(2, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     rig.now += 3_600_000;
     rig.apply(Command::Tick);
     retry(&mut rig, 2);
-    run(&mut rig, 2, true);
+    rig.run(2, true);
 }
 
 #[test]
 fn ignoring_prerequisites_releases_only_a_job_that_was_retried() {
-    let mut rig = rig([command(1), job(2, after(1, AfterFailed::Fail))]);
+    let mut rig = rig([command(1), command_with(2, after(1, AfterFailed::Fail))]);
     let ignore = || Command::RetryJobIgnoringAfter(vec![id(2)]);
     assert_eq!(rig.apply(ignore()), Outcome::Retried(vec![RetryOutcome::Refused(Status::Pending)]));
-    run(&mut rig, 1, false);
+    rig.run(1, false);
     retry(&mut rig, 2);
     rig.apply(ignore());
-    run(&mut rig, 2, false);
+    rig.run(2, false);
     retry(&mut rig, 2);
     blocked(&mut rig, 2);
 }
 
 #[test]
 fn released_job_waits_again_when_its_prerequisite_is_retried() {
-    let mut rig = rig([command(1), job(2, after(1, AfterFailed::Run))]);
-    run(&mut rig, 1, false);
+    let mut rig = rig([command(1), command_with(2, after(1, AfterFailed::Run))]);
+    rig.run(1, false);
     retry(&mut rig, 1);
     blocked(&mut rig, 2);
-    run(&mut rig, 1, false);
-    run(&mut rig, 2, true);
+    rig.run(1, false);
+    rig.run(2, true);
 }
 
 #[test]
@@ -241,69 +223,69 @@ fn retried_job_keeps_its_start_time_and_counts_its_ttl_from_there() {
     let timed = Options { at_ms: Some(Millis(60_000)), ttl_ms: Some(10), ..Options::default() };
     let delayed = Options { delay_ms: Some(59_000), ..Options::default() };
     for options in [timed, delayed] {
-        let mut rig = rig([job(1, options)]);
+        let mut rig = rig([command_with(1, options)]);
         rig.cancel(1);
         retry(&mut rig, 1);
         rig.now = 59_999;
         blocked(&mut rig, 1);
         rig.now = 60_000;
-        run(&mut rig, 1, true);
+        rig.run(1, true);
     }
 }
 
 #[test]
 fn retried_callback_waits_for_its_members_one_by_one() {
     let mut rig = batch(AfterFailed::Fail);
-    run(&mut rig, 2, false);
-    run(&mut rig, 3, false);
+    rig.run(2, false);
+    rig.run(3, false);
     retry(&mut rig, 1);
     for (member, failed) in [(2, "2 of 2"), (3, "1 of 2")] {
         assert!(blocked(&mut rig, 1).contains(failed));
         retry(&mut rig, member);
         blocked(&mut rig, 1);
-        run(&mut rig, member, true);
+        rig.run(member, true);
     }
-    run(&mut rig, 1, true);
+    rig.run(1, true);
 }
 
 #[test]
 fn retried_callback_fails_when_a_member_fails_again_or_is_purged() {
     let mut rig = batch(AfterFailed::Fail);
-    run(&mut rig, 2, false);
-    run(&mut rig, 3, true);
+    rig.run(2, false);
+    rig.run(3, true);
     retry(&mut rig, 1);
     retry(&mut rig, 2);
-    run(&mut rig, 2, false);
-    assert_eq!(status(&rig, 1), Status::Failed);
+    rig.run(2, false);
+    assert_eq!(rig.status(1), Status::Failed);
     retry(&mut rig, 1);
     rig.apply(Command::PurgeJob(vec![id(2)]));
-    assert_eq!(status(&rig, 1), Status::Failed);
+    assert_eq!(rig.status(1), Status::Failed);
     retry(&mut rig, 1);
-    assert_eq!(status(&rig, 1), Status::Failed);
+    assert_eq!(rig.status(1), Status::Failed);
 }
 
 #[test]
 fn released_callback_waits_again_when_a_member_is_retried() {
     let mut rig = batch(AfterFailed::Run);
-    run(&mut rig, 2, false);
-    run(&mut rig, 3, true);
+    rig.run(2, false);
+    rig.run(3, true);
     retry(&mut rig, 2);
     blocked(&mut rig, 1);
-    run(&mut rig, 2, true);
-    run(&mut rig, 1, true);
+    rig.run(2, true);
+    rig.run(1, true);
 }
 
 #[test]
 fn cancelled_attempt_holds_limit_key_and_dependents_until_it_has_stopped() {
     for how in ["report", "release", "lost", "expired"] {
         let other = |job| NewJob { queue: queue("other"), ..job };
-        let dependent = |number| other(job(number, after(1, AfterFailed::Run)));
-        let mut rig = rig([job(1, unique()), command(2), dependent(3)]);
+        let dependent = |number| other(command_with(number, after(1, AfterFailed::Run)));
+        let mut rig = rig([command_with(1, unique()), command(2), dependent(3)]);
         rig.register_commands("gone", 1);
         let fence = rig.assign_one(1, "gone", 1);
         rig.cancel(1);
-        assert_eq!(status(&rig, 1), Status::Cancelled);
-        assert_eq!(rig.submit(job(4, unique())), SubmitOutcome::Created);
+        assert_eq!(rig.status(1), Status::Cancelled);
+        assert_eq!(rig.submit(command_with(4, unique())), SubmitOutcome::Created);
         rig.submit(dependent(5));
         rig.apply(Command::PurgeJob(vec![id(1)]));
         for number in [3, 4, 5] {
@@ -323,7 +305,7 @@ fn cancelled_attempt_holds_limit_key_and_dependents_until_it_has_stopped() {
                 rig.apply(expire());
             }
         }
-        (2..=5).for_each(|number| run(&mut rig, number, true));
+        (2..=5).for_each(|number| rig.run(number, true));
     }
 }
 
@@ -331,7 +313,7 @@ fn cancelled_attempt_holds_limit_key_and_dependents_until_it_has_stopped() {
 fn cancelled_attempt_holds_its_own_retry_and_its_callback() {
     for is_retried in [false, true] {
         let mut rig = batch(AfterFailed::Run);
-        run(&mut rig, 3, true);
+        rig.run(3, true);
         let fence = rig.assign_one(2, "w", 1);
         rig.cancel(2);
         blocked(&mut rig, 1);
@@ -341,15 +323,15 @@ fn cancelled_attempt_holds_its_own_retry_and_its_callback() {
         }
         rig.release("w", 1, &[(2, fence)], false);
         if is_retried {
-            run(&mut rig, 2, true);
+            rig.run(2, true);
         }
-        run(&mut rig, 1, true);
+        rig.run(1, true);
     }
 }
 
 #[test]
 fn attempt_expires_after_its_timeout_its_extension_and_the_grace_period() {
-    let mut rig = rig([job(1, Options { timeout_ms: Some(1000), ..Options::default() })]);
+    let mut rig = rig([command_with(1, Options { timeout_ms: Some(1000), ..Options::default() })]);
     let fence = rig.assign_one(1, "w", 1);
     for _repeat in 0..2 {
         rig.apply(Command::ExtendAttempt(Extension::new(id(1), fence, 500)));
@@ -357,23 +339,23 @@ fn attempt_expires_after_its_timeout_its_extension_and_the_grace_period() {
     for (step_ms, expected) in [(1500 + GRACE_MS - 1, Status::Running), (1, Status::Failed)] {
         rig.now += step_ms;
         rig.apply(Command::ExpireAttempts(vec![(id(1), fence)]));
-        assert_eq!(status(&rig, 1), expected);
+        assert_eq!(rig.status(1), expected);
     }
-    assert!(rig.machine.view(id(1)).unwrap().error.unwrap().starts_with("timed out after 1500ms"));
+    assert!(rig.view(1).error.unwrap().starts_with("timed out after 1500ms"));
 }
 
 #[test]
 fn retry_waits_until_the_expired_attempt_has_stopped() {
     for is_confirmed in [true, false] {
         let options = Options { timeout_ms: Some(1000), retries: 1, ..Options::default() };
-        let mut rig = rig([job(1, options)]);
+        let mut rig = rig([command_with(1, options)]);
         let fence = rig.assign_one(1, "w", 1);
         let expire = || Command::ExpireAttempts(vec![(id(1), fence)]);
         rig.now += 1000 + GRACE_MS;
         rig.apply(expire());
         rig.now += GRACE_MS - 1;
         rig.apply(expire());
-        assert_eq!(status(&rig, 1), Status::Pending);
+        assert_eq!(rig.status(1), Status::Pending);
         blocked(&mut rig, 1);
         if is_confirmed {
             rig.apply(Command::UpdateJobStatus(update(1, fence, false)));
@@ -381,30 +363,30 @@ fn retry_waits_until_the_expired_attempt_has_stopped() {
             rig.now += 1;
             rig.apply(expire());
         }
-        run(&mut rig, 1, true);
+        rig.run(1, true);
     }
 }
 
 #[test]
 fn expired_attempt_holds_key_and_dependents_even_after_a_purge() {
     let mut rig = rig([
-        job(1, Options { timeout_ms: Some(1000), ..unique() }),
-        job(2, after(1, AfterFailed::Run)),
-        job(3, after(1, AfterFailed::Fail)),
+        command_with(1, Options { timeout_ms: Some(1000), ..unique() }),
+        command_with(2, after(1, AfterFailed::Run)),
+        command_with(3, after(1, AfterFailed::Fail)),
     ]);
     let fence = rig.assign_one(1, "w", 1);
     rig.now += 1000 + GRACE_MS;
     rig.apply(Command::ExpireAttempts(vec![(id(1), fence)]));
-    assert_eq!(status(&rig, 1), Status::Failed);
-    assert_eq!(rig.submit(job(4, unique())), SubmitOutcome::Created);
+    assert_eq!(rig.status(1), Status::Failed);
+    assert_eq!(rig.submit(command_with(4, unique())), SubmitOutcome::Created);
     rig.apply(Command::PurgeJob(vec![id(1)]));
     for number in [2, 3, 4] {
         assert!(blocked(&mut rig, number).contains("still stopping on w"));
     }
     rig.report(update(1, fence, false));
-    run(&mut rig, 2, true);
-    run(&mut rig, 4, true);
-    let error = rig.machine.view(id(3)).unwrap().error.unwrap();
+    rig.run(2, true);
+    rig.run(4, true);
+    let error = rig.view(3).error.unwrap();
     assert!(error.contains("failed") && !error.contains("cancelled"), "{error}");
 }
 
@@ -416,26 +398,26 @@ fn setting_a_rate_counts_from_the_last_start() {
     };
     let mut rig = rig([command(1), command(2)]);
     rig.apply(rate(2));
-    run(&mut rig, 1, true);
+    rig.run(1, true);
     rig.apply(rate(2));
     blocked(&mut rig, 2);
     rig.now += 10_000;
     rig.apply(rate(3));
     blocked(&mut rig, 2);
     rig.now += 10_000;
-    run(&mut rig, 2, true);
+    rig.run(2, true);
 }
 
 #[test]
 fn held_key_never_drops_a_prerequisite_or_a_batch() {
     let tied = |other| Options { unique: unique().unique, ..after(other, AfterFailed::Fail) };
-    let callback = job(2, Options { hold: true, ..Options::default() });
-    let mut rig = rig([command(1), callback, job(3, tied(1))]);
-    assert_eq!(rig.submit(job(4, tied(1))), SubmitOutcome::Taken(id(3)));
-    assert_eq!(rig.submit(job(4, unique())), SubmitOutcome::Taken(id(3)));
+    let callback = command_with(2, Options { hold: true, ..Options::default() });
+    let mut rig = rig([command(1), callback, command_with(3, tied(1))]);
+    assert_eq!(rig.submit(command_with(4, tied(1))), SubmitOutcome::Taken(id(3)));
+    assert_eq!(rig.submit(command_with(4, unique())), SubmitOutcome::Taken(id(3)));
     for options in [tied(2), Options { batch: Some(id(2)), ..unique() }] {
         assert_eq!(
-            rig.submit(job(4, options)),
+            rig.submit(command_with(4, options)),
             SubmitOutcome::Untied(Untied::HolderNotTied(id(3)))
         );
     }

@@ -4,9 +4,9 @@ use crate::jobs::command::{SubmitOutcome, Untied};
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::{Options, UniqueUntil};
-use crate::queue::tests::formats::level::raise;
-use crate::queue::tests::scheduler::groups::{NONE, rig, with};
-use crate::queue::tests::support::{Rig, id};
+use crate::queue::tests::builders::id;
+use crate::queue::tests::rig::{NONE, Rig};
+use crate::queue::tests::scheduler::groups::{rig, with};
 use crate::types::{Level, UniqueKey};
 
 fn replacing(number: u64) -> NewJob {
@@ -18,7 +18,7 @@ fn replacing(number: u64) -> NewJob {
 /// Returns a rig in which job 1 is running.
 fn started(level: Level) -> Rig {
     let mut rig = rig(9);
-    raise(&mut rig, level);
+    rig.raise(level);
     rig.submit(replacing(1));
     assert_eq!(rig.start(), [1]);
     rig

@@ -12,42 +12,28 @@ use crate::jobs::job::{Body, JobView, NewJob, Status, Verdict};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Retain};
 use crate::queue::query::list::Filter;
-use crate::queue::snapshot::restore::Restore;
+use crate::queue::tests::builders::{command, command_with, id, verdict};
 use crate::queue::tests::crons::cron;
-use crate::queue::tests::formats::level::raise;
-use crate::queue::tests::support::{Rig, command, id, verdict};
+use crate::queue::tests::rig::Rig;
 use crate::replica::reads::from_image::answer;
 use crate::types::{CronName, Fence, JobId, Level, Millis, QueueName};
 use crate::wire::message::{Code, Reply, Request};
 
 fn rig(limits: Limits) -> Rig {
     let mut rig = Rig::with_limits(limits);
-    rig.machine.apply_level(rig.machine.applied_index().next(), Level::RESULTS);
+    rig.raise(Level::RESULTS);
     rig.register_commands("w", 64);
     rig
 }
 
 fn submit(rig: &mut Rig, number: u64, options: Options) -> SubmitOutcome {
-    rig.submit(NewJob { options: Options::shared(options), ..command(number) })
+    rig.submit(command_with(number, options))
 }
 
 fn run(rig: &mut Rig, number: u64, completed: bool, output: impl Into<Bytes>) {
     let fence = rig.assign_one(number, "w", 1);
     let verdict = Verdict { output: output.into(), ..verdict(completed) };
     rig.report(StatusUpdate { job: id(number), fence, verdict });
-}
-
-/// Replaces the state with its restored snapshot, which must be equal.
-fn restore(rig: &mut Rig) {
-    let mut restore = Restore::new();
-    rig.machine.records().for_each(|record| restore.push(&record).unwrap());
-    let restored = restore.finish().unwrap();
-    assert_eq!(restored, rig.machine);
-    rig.machine = restored;
-}
-
-fn view(rig: &Rig, number: u64) -> JobView {
-    rig.machine.view(id(number)).unwrap()
 }
 
 fn read(rig: &Rig, request: ReadInputs) -> Result<InputPage, Code> {
@@ -110,7 +96,7 @@ fn metadata_is_in_the_digest_but_not_in_the_identity() {
         SubmitOutcome::AlreadyExists
     );
     submit(&mut one, 2, meta("b"));
-    restore(&mut one);
+    one.restore();
     assert_eq!(listed(&one, Filter { meta: meta("a").meta, ..Filter::default() }), [id(1)]);
 }
 
@@ -132,8 +118,8 @@ fn output_is_kept_up_to_the_limit_of_its_job() {
     for (number, limit, len) in limits {
         submit(&mut rig, number, Options { keep_output: Some(limit), ..Options::default() });
         run(&mut rig, number, true, vec![7; len]);
-        restore(&mut rig);
-        let job = view(&rig, number);
+        rig.restore();
+        let job = rig.view(number);
         assert_eq!((job.output.len(), job.is_stdout_cut()), (limit as usize, len > limit as usize));
     }
     let first = &rig.machine.page(&Filter { limit: 1, ..Filter::default() }).jobs[0];
@@ -154,15 +140,15 @@ fn failed_output_is_readable_until_the_next_attempt_within_a_budget() {
         submit(&mut rig, number, options.clone());
         run(&mut rig, number, false, vec![7; 60_000]);
     }
-    restore(&mut rig);
+    rig.restore();
     let seen = |job: JobView| (job.status, job.output.len(), job.output_cut);
-    assert_eq!(seen(view(&rig, 1)), (Status::Pending, 60_000, false));
-    assert_eq!(seen(view(&rig, 2)), (Status::Pending, 0, true));
+    assert_eq!(seen(rig.view(1)), (Status::Pending, 60_000, false));
+    assert_eq!(seen(rig.view(2)), (Status::Pending, 0, true));
     run(&mut rig, 1, false, "second");
     rig.apply(Command::RetryJob(vec![id(1)]));
-    assert_eq!(view(&rig, 1).output, "second");
+    assert_eq!(rig.view(1).output, "second");
     rig.assign_one(1, "w", 1);
-    assert_eq!(seen(view(&rig, 1)), (Status::Running, 0, false));
+    assert_eq!(seen(rig.view(1)), (Status::Running, 0, false));
 }
 
 #[test]
@@ -172,7 +158,7 @@ fn restoring_the_output_of_a_ready_job_keeps_its_turn() {
     run(&mut rig, 1, false, "first");
     rig.submit(NewJob { queue: QueueName::new("other").unwrap(), ..command(2) });
     run(&mut rig, 2, true, "");
-    restore(&mut rig);
+    rig.restore();
 }
 
 #[test]
@@ -195,7 +181,7 @@ fn inputs_are_in_order_and_outlive_retention_until_their_reader_finishes() {
             rig.now += 10_000;
             while rig.machine.next_wake_ms().is_some_and(|at| at.0 <= rig.now) {
                 rig.apply(Command::Tick);
-                restore(rig);
+                rig.restore();
             }
         };
         settle(&mut rig);
@@ -226,7 +212,7 @@ fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
             submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member() });
             run(&mut rig, number, true, vec![0; len]);
         }
-        restore(&mut rig);
+        rig.restore();
         let mut request = ReadInputs::new(id(1), None);
         assert_eq!(read(&rig, request), Err(Code::FailedPrecondition));
         request.partial = true;
@@ -238,7 +224,7 @@ fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
 fn finish_purging(rig: &mut Rig) {
     rig.pass(10_000);
     for _ in 0..20 {
-        restore(rig);
+        rig.restore();
         if rig.machine.next_wake_ms().is_none_or(|at| at.0 > rig.now) {
             return;
         }
@@ -269,7 +255,7 @@ fn failed_job_keeps_its_inputs_also_if_it_failed_before_level_8() {
             for number in [5, 2, 3] {
                 run(&mut rig, number, number != 3, number.to_string());
             }
-            raise(&mut rig, level);
+            rig.raise(level);
             rig.apply(change.clone());
             finish_purging(&mut rig);
             assert_eq!(rig.machine.counts().completed, kept);
@@ -293,8 +279,8 @@ fn level_can_rise_while_the_inputs_of_a_failed_job_are_being_released() {
     }
     rig.apply(Command::CloseBatch(id(1)));
     run(&mut rig, 1, false, "");
-    raise(&mut rig, Level::RESILIENCE);
-    restore(&mut rig);
+    rig.raise(Level::RESILIENCE);
+    rig.restore();
     rig.apply(Command::DropJob(vec![id(1)]));
     finish_purging(&mut rig);
     assert_eq!(rig.machine.counts().completed, 4);
@@ -307,7 +293,7 @@ fn inputs_of_failed_jobs_yield_to_unfinished_jobs_and_to_a_lower_budget() {
     // The budget has room for six of these results.
     let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
     let mut rig = rig(limits);
-    raise(&mut rig, Level::RESILIENCE);
+    rig.raise(Level::RESILIENCE);
     rig.submit_commands(10..18);
     submit(&mut rig, 1, after(&[10, 11, 12, 13, 14, 15]));
     (10..16).for_each(|number| run(&mut rig, number, true, vec![0; 15_000]));
@@ -324,7 +310,7 @@ fn inputs_of_failed_jobs_yield_to_unfinished_jobs_and_to_a_lower_budget() {
 #[test]
 fn failed_jobs_that_are_inputs_of_each_other_expire() {
     let mut rig = rig(Limits { dead_age_ms_max: 1000, ..Limits::default() });
-    raise(&mut rig, Level::RESILIENCE);
+    rig.raise(Level::RESILIENCE);
     submit(
         &mut rig,
         1,
@@ -374,7 +360,7 @@ fn cron_records_outcomes_and_runs_its_failure_command() {
     for (number, completed, failures) in [(1, false, 1), (2, false, 2), (3, true, 0)] {
         rig.apply(Command::ChangeCron(name.clone(), CronChange::Trigger(id(number)), None));
         run(&mut rig, number, completed, "disk full\n");
-        restore(&mut rig);
+        rig.restore();
         let outcome = rig.machine.crons().get(&name).unwrap().view(false).last_outcome().unwrap();
         assert_eq!((outcome.job, outcome.failures), (id(number), failures));
     }
@@ -416,7 +402,7 @@ fn failure_command_gets_the_end_of_a_long_output_with_a_notice() {
         rig.apply(Command::ChangeCron(name.clone(), CronChange::Trigger(id(1)), None));
         let end = "z".repeat(kept);
         run(&mut rig, 1, false, format!("{start}{end}"));
-        restore(&mut rig);
+        rig.restore();
         let history = listed(&rig, Filter { cron: Some(name), ..Filter::default() });
         let handler = history.into_iter().find(|job| *job != id(1)).unwrap();
         let options = rig.machine.view(handler).unwrap().options.unwrap();

@@ -1,12 +1,11 @@
 //! Retention: which jobs are purged, when, and which ids are remembered.
 
 use crate::jobs::command::{CancelOutcome, Command, Limits, SubmitOutcome, UpdateOutcome};
-use crate::jobs::job::Status;
+use crate::jobs::job::{Serves, Status};
 use crate::jobs::queue_rules::{QueueChange, RULE_KEEPS_MS, Retain};
 use crate::queue::job::{ENDING_BYTES, weight};
-use crate::queue::machine::Machine;
-use crate::queue::snapshot::restore::Restore;
-use crate::queue::tests::support::{Rig, command, id, payload, queue, registration, update};
+use crate::queue::tests::builders::{command, id, payload, queue, registration, update};
+use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{Fence, Millis};
 
 fn limits() -> Limits {
@@ -135,23 +134,6 @@ fn by_count(count: u64) -> Option<Retain> {
     Some(Retain { count: Some(count), ..Retain::default() })
 }
 
-/// Advances the clock, as the leader's ticks do, until no work is due.
-fn settle(rig: &mut Rig) -> usize {
-    let mut ticks = 0;
-    while rig.machine.next_wake_ms().is_some_and(|at| at <= Millis(rig.now)) {
-        rig.apply(Command::Tick);
-        ticks += 1;
-        assert!(ticks < 10_000, "it never settles");
-    }
-    ticks
-}
-
-fn restored(machine: &Machine) -> Machine {
-    let mut restore = Restore::new();
-    machine.records().for_each(|record| restore.push(&record).unwrap());
-    restore.finish().unwrap()
-}
-
 #[test]
 fn rule_of_a_queue_forgets_by_count_and_leaves_other_queues_alone() {
     let mut rig = Rig::new();
@@ -163,10 +145,10 @@ fn rule_of_a_queue_forgets_by_count_and_leaves_other_queues_alone() {
         assert_eq!(rig.cancel(number), CancelOutcome::Cancelled);
     }
     retain(&mut rig, "a", by_count(1));
-    settle(&mut rig);
+    rig.settle();
     assert_eq!(kept(&rig, 1..=6), [1, 2, 3, 4, 5, 6], "somebody may wait for their ends");
     rig.now = rig.machine.next_wake_ms().unwrap().0;
-    settle(&mut rig);
+    rig.settle();
     assert_eq!(kept(&rig, 1..=6), [1, 3, 5, 6]);
     for number in [8, 10] {
         finish(&mut rig, number, b"");
@@ -174,7 +156,7 @@ fn rule_of_a_queue_forgets_by_count_and_leaves_other_queues_alone() {
         assert_eq!(rig.cancel(number + 100), CancelOutcome::Cancelled);
     }
     rig.now += RULE_KEEPS_MS + 1;
-    settle(&mut rig);
+    rig.settle();
     assert_eq!(kept(&rig, 1..=200), [1, 3, 5, 8, 10, 110]);
     retain(&mut rig, "a", None);
     assert!(rig.machine.rules(&queue("a")).is_none());
@@ -194,9 +176,9 @@ fn rule_by_age_takes_effect_when_its_time_comes_and_nothing_else_happens() {
     rig.apply(Command::Tick);
     assert_eq!(kept(&rig, 1..=2), [1, 2]);
     rig.now = due.0;
-    assert_eq!((settle(&mut rig), kept(&rig, 1..=2)), (1, vec![2]));
+    assert_eq!((rig.settle(), kept(&rig, 1..=2)), (1, vec![2]));
     rig.now += 2_000;
-    assert_eq!((settle(&mut rig), kept(&rig, 1..=2)), (1, vec![]));
+    assert_eq!((rig.settle(), kept(&rig, 1..=2)), (1, vec![]));
     assert_eq!(rig.machine.next_wake_ms(), None);
 }
 
@@ -228,8 +210,8 @@ fn retention_rule_is_applied_in_bounded_steps() {
     // A restored machine must continue identically.
     let mut other = Rig { machine: restored(&rig.machine), ..Rig::new() };
     other.now = rig.now;
-    assert!(settle(&mut rig) > 20);
-    settle(&mut other);
+    assert!(rig.settle() > 20);
+    other.settle();
     assert_eq!(rig.machine.digest(), other.machine.digest());
     assert_eq!(kept(&rig, 1..=2_000), [1_998, 1_999, 2_000]);
 }
@@ -272,7 +254,7 @@ fn rules_keep_what_a_naive_model_keeps() {
         let mut rig = Rig::new();
         rig.register_commands("w", 4);
         let queues = vec![queue("a"), queue("b")];
-        let serves = crate::jobs::job::Serves::Payloads(queues);
+        let serves = Serves::Payloads(queues);
         rig.register(registration("p", 1, 4, serves));
         let (mut past, mut rules): (Vec<Past>, [Option<Retain>; 2]) = (Vec::new(), [None, None]);
         for number in 1..=120 {
@@ -290,7 +272,7 @@ fn rules_keep_what_a_naive_model_keeps() {
                     rules[at] = rule.fault().is_none().then_some(rule);
                     retain(&mut rig, ["a", "b"][at], rules[at]);
                 }
-                1 => rig.machine = restored(&rig.machine),
+                1 => rig.restore(),
                 2 if !past.is_empty() => {
                     let picked = past.swap_remove(0);
                     past.sort_by_key(|it| it.number);
@@ -308,7 +290,7 @@ fn rules_keep_what_a_naive_model_keeps() {
                     past.push(Past { number, queue: at, at: rig.now, is_dead });
                 }
             }
-            settle(&mut rig);
+            rig.settle();
             model(&mut past, &rules, rig.now);
             let expected: Vec<u64> = past.iter().map(|it| it.number).collect();
             assert_eq!(kept(&rig, 1..=120), expected, "seed {seed}, step {number}");

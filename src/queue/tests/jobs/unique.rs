@@ -4,9 +4,9 @@ use crate::jobs::command::{Command, Outcome, RetryOutcome, SubmitOutcome, Untied
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
-use crate::queue::machine::Machine;
 use crate::queue::snapshot::restore::Restore;
-use crate::queue::tests::support::{Rig, command, id, payload, queue, update};
+use crate::queue::tests::builders::{command, command_with, id, payload, queue, update};
+use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{Level, QueueName, UniqueKey};
 
 pub(crate) fn unique(number: u64, key: &str) -> NewJob {
@@ -17,22 +17,7 @@ pub(crate) fn unique(number: u64, key: &str) -> NewJob {
 fn unique_for(number: u64, key: &str, ms: u64) -> NewJob {
     let unique = Some(UniqueKey::new(key).unwrap());
     let options = Options { unique, unique_for_ms: Some(ms), ..Options::default() };
-    NewJob { options: Options::shared(options), ..command(number) }
-}
-
-fn retry(rig: &mut Rig, number: u64) -> RetryOutcome {
-    let Outcome::Retried(outcomes) = rig.apply(Command::RetryJob(vec![id(number)])) else {
-        panic!("not the outcome of a retry")
-    };
-    outcomes[0]
-}
-
-fn restored(machine: &Machine) -> Machine {
-    let mut restore = Restore::new();
-    machine.records().for_each(|record| restore.push(&record).unwrap());
-    let restored = restore.finish().unwrap();
-    restored.assert_consistent();
-    restored
+    command_with(number, options)
 }
 
 #[test]
@@ -55,7 +40,7 @@ fn key_is_held_until_the_job_ends_however_it_ends() {
     rig.report(update(5, fence, false));
     assert_eq!(rig.submit(unique(6, "k")), SubmitOutcome::Created, "it has failed");
     // A submit that was deduplicated left no state behind.
-    assert_eq!(rig.machine.job(id(2)).unwrap().status, Status::Cancelled);
+    assert_eq!(rig.status(2), Status::Cancelled);
 }
 
 #[test]
@@ -92,10 +77,10 @@ fn job_from_the_dead_set_needs_its_key_again() {
     rig.submit(unique(1, "k"));
     rig.cancel(1);
     rig.submit(unique(2, "k"));
-    assert_eq!(retry(&mut rig, 1), RetryOutcome::Taken(id(2)));
-    assert_eq!(rig.machine.job(id(1)).unwrap().status, Status::Cancelled);
+    assert_eq!(rig.retry(1), RetryOutcome::Taken(id(2)));
+    assert_eq!(rig.status(1), Status::Cancelled);
     rig.cancel(2);
-    assert_eq!(retry(&mut rig, 1), RetryOutcome::Retried);
+    assert_eq!(rig.retry(1), RetryOutcome::Retried);
     assert_eq!(rig.submit(unique(3, "k")), SubmitOutcome::Taken(id(1)));
     assert_eq!(restored(&rig.machine), rig.machine);
 }
@@ -105,13 +90,13 @@ fn job_of_a_key_for_a_time_that_is_tried_again_takes_it_again() {
     let mut rig = Rig::new();
     rig.submit(unique_for(1, "k", 100));
     rig.cancel(1);
-    assert_eq!(retry(&mut rig, 1), RetryOutcome::Retried, "it has the key itself");
+    assert_eq!(rig.retry(1), RetryOutcome::Retried, "it has the key itself");
     rig.cancel(1);
     rig.now += 100;
     rig.submit(unique(2, "k"));
-    assert_eq!(retry(&mut rig, 1), RetryOutcome::Taken(id(2)));
+    assert_eq!(rig.retry(1), RetryOutcome::Taken(id(2)));
     rig.cancel(2);
-    assert_eq!(retry(&mut rig, 1), RetryOutcome::Retried);
+    assert_eq!(rig.retry(1), RetryOutcome::Retried);
     assert_eq!(rig.submit(unique(3, "k")), SubmitOutcome::Taken(id(1)));
     rig.now += 100;
     assert_eq!(rig.submit(unique(3, "k")), SubmitOutcome::Created);
@@ -175,7 +160,7 @@ fn job_that_waits_is_replaced_and_one_that_runs_is_not() {
     assert_eq!(rig.submit(same), SubmitOutcome::Taken(id(1)));
     rig.report(update(1, fence, false));
     assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Created, "it waits for a retry");
-    assert_eq!(rig.machine.view(id(1)).unwrap().error, Some(format!("replaced by job {}", id(2))));
+    assert_eq!(rig.view(1).error, Some(format!("replaced by job {}", id(2))));
     assert_eq!(rig.submit(replacing(3)), SubmitOutcome::Created);
     assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Known, "a late repeat undoes nothing");
     assert_eq!(rig.submit(unique(4, "k")), SubmitOutcome::Taken(id(3)));

@@ -6,10 +6,11 @@ use crate::jobs::change::{CHANGE_ERROR_BYTES_MAX, Change, OfCron, What};
 use crate::jobs::command::{AddCron, Command, CronFire, Limits};
 use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
-use crate::jobs::job::{NewJob, Status};
+use crate::jobs::job::Status;
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
-use crate::queue::tests::support::{Rig, command, id, queue, update, worker};
+use crate::queue::tests::builders::{command, command_with, id, queue, update, worker};
+use crate::queue::tests::rig::Rig;
 use crate::types::{CronName, Fence, Millis};
 
 fn whats(rig: &Rig) -> Vec<What> {
@@ -21,17 +22,13 @@ fn only(rig: &Rig) -> &Change {
     &rig.changes[0]
 }
 
-fn asks(number: u64, options: Options) -> NewJob {
-    NewJob { options: Options::shared(options), ..command(number) }
-}
-
 #[test]
 fn job_lifecycle_emits_changes() {
     let mut rig = Rig::new();
     rig.register_commands("w", 2);
     assert_eq!(only(&rig).what, What::WorkerRegistered);
     assert_eq!(only(&rig).worker, Some(worker("w")));
-    rig.submit(asks(1, Options { priority: 7, ..Options::default() }));
+    rig.submit(command_with(1, Options { priority: 7, ..Options::default() }));
     let submitted = only(&rig).clone();
     assert_eq!((submitted.what, submitted.job), (What::Submitted, Some(id(1))));
     assert_eq!((submitted.priority, submitted.held_ms), (Some(7), None));
@@ -57,7 +54,7 @@ fn job_lifecycle_emits_changes() {
 fn failure_change_has_reason_and_retry_time() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
-    rig.submit(asks(1, Options { retries: 1, ..Options::default() }));
+    rig.submit(command_with(1, Options { retries: 1, ..Options::default() }));
     let fence = rig.assign_one(1, "w", 1);
     let mut report = update(1, fence, false);
     report.verdict.error = Some("e".repeat(CHANGE_ERROR_BYTES_MAX + 1));
@@ -66,7 +63,7 @@ fn failure_change_has_reason_and_retry_time() {
     assert_eq!((retrying.what, retrying.attempt), (What::Retrying, Some(1)));
     assert_eq!((retrying.exit_code, retrying.fence), (Some(1), Some(fence)));
     assert_eq!(retrying.error.unwrap().len(), CHANGE_ERROR_BYTES_MAX);
-    let held = rig.machine.view(id(1)).unwrap().held_ms;
+    let held = rig.view(1).held_ms;
     assert!(held.is_some() && retrying.held_ms == held);
     rig.now = held.unwrap().0;
     rig.apply(Command::Tick);
@@ -108,15 +105,15 @@ fn rules_and_purges_emit_changes() {
     assert_eq!(only(&rig).queue, Some(queue("mail")));
     rig.apply(Command::ChangeQueue(queue("mail"), QueueChange::Limit(Some(0))));
     assert!(rig.changes.is_empty(), "refused");
-    rig.submit(asks(1, Options { at_ms: Some(Millis(9_000)), ..Options::default() }));
+    rig.submit(command_with(1, Options { at_ms: Some(Millis(9_000)), ..Options::default() }));
     assert_eq!(only(&rig).held_ms, Some(Millis(9_000)));
     rig.cancel(1);
     assert_eq!(whats(&rig), [What::Cancelled, What::Forgotten]);
-    rig.submit(asks(2, Options { ttl_ms: Some(5), ..Options::default() }));
+    rig.submit(command_with(2, Options { ttl_ms: Some(5), ..Options::default() }));
     rig.now += 10;
     rig.apply(Command::Tick);
     assert_eq!(only(&rig).what, What::Failed);
-    assert_eq!(rig.machine.job(id(2)).unwrap().status, Status::Failed);
+    assert_eq!(rig.status(2), Status::Failed);
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Pages of jobs.
 
-use crate::jobs::command::{Command, Stamped, StatusUpdate};
+use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::{NewJob, OUTPUT_BYTES_MAX, Status, Verdict};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::text_search::Text;
 use crate::queue::query::list::{Filter, LIST_BYTES_MAX, LOOKED_MAX};
-use crate::queue::tests::support::{Rig, command, id, pair, payload, queue, update, worker};
+use crate::queue::tests::builders::{command, id, pair, payload, queue, update, worker};
+use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, JobId, Millis, Tag};
 
 fn page(rig: &Rig, filter: &Filter) -> (Vec<JobId>, bool) {
@@ -144,8 +145,7 @@ fn sparse_filter_returns_a_short_page_with_a_cursor() {
     let count = 2 * LOOKED_MAX as u64 + 10;
     for first in (0..count).step_by(100) {
         let jobs = (first..(first + 100).min(count)).map(command).collect();
-        let stamped = Stamped { now: Millis(1_000), command: Command::SubmitJob(jobs) };
-        rig.machine.apply(rig.machine.applied_index().next(), &stamped);
+        rig.apply_unchecked(Command::SubmitJob(jobs));
     }
     let last = count - 1;
     let text = Some(Text::new(&last.to_string()));

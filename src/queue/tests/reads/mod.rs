@@ -4,3 +4,4 @@ mod changes;
 mod lists;
 mod why;
 mod why_groups;
+mod workflow;

@@ -3,21 +3,14 @@
 use crate::jobs::command::{Command, Registration, SubmitOutcome};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{NewJob, Serves, Status};
-use crate::jobs::options::{Options, Tags};
+use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::jobs::reason::{Chosen, Explanation, Reason};
-use crate::queue::tests::support::{
-    Rig, command, id, payload, queue, registration, update, worker,
+use crate::queue::tests::builders::{
+    command, command_with, id, payload, queue, registration, tags, update, worker,
 };
+use crate::queue::tests::rig::Rig;
 use crate::types::{Millis, Tag};
-
-fn asks(number: u64, options: Options) -> NewJob {
-    NewJob { options: Options::shared(options), ..command(number) }
-}
-
-fn tags(names: &[&str]) -> Tags {
-    Tags::new(names.iter().map(|name| Tag::new(name).unwrap()))
-}
 
 fn why(rig: &Rig, number: u64) -> Explanation {
     let explanation = rig.machine.why(id(number)).unwrap();
@@ -57,7 +50,7 @@ fn reasons_are_ordered_by_importance() {
         tags: tags(&["gpu"]),
         ..Options::default()
     };
-    rig.submit(asks(2, options));
+    rig.submit(command_with(2, options));
     change(&mut rig, QueueChange::Pause);
     let missing = vec![Tag::new("gpu").unwrap()];
     assert_eq!(
@@ -114,8 +107,8 @@ fn missing_tags_and_combinations_are_named() {
     rig.register(Registration { tags: tags(&["gpu"]), ..serves() });
     rig.register(Registration { tags: tags(&["zone=a"]), worker: worker("b"), ..serves() });
     let wants = |names: &[&str]| Options { tags: tags(names), ..Options::default() };
-    rig.submit(asks(1, wants(&["gpu", "ssd", "zone=a"])));
-    rig.submit(asks(2, wants(&["gpu", "zone=a"])));
+    rig.submit(command_with(1, wants(&["gpu", "ssd", "zone=a"])));
+    rig.submit(command_with(2, wants(&["gpu", "zone=a"])));
     let lacks = |number: u64| {
         let first = reasons(&rig, number).remove(0);
         let Reason::NoWorkerWithTags { missing, workers, .. } = first else { panic!("{first:?}") };
@@ -142,8 +135,8 @@ fn full_workers_and_those_ahead_are_counted() {
     assert_eq!(reasons(&rig, 3), [Reason::Next], "b has a slot");
     rig.assign_one(3, "b", 1);
     rig.submit_commands(4..=6);
-    rig.submit(asks(7, Options { priority: 9, ..Options::default() }));
-    rig.submit(asks(8, Options { priority: 0, ..Options::default() }));
+    rig.submit(command_with(7, Options { priority: 9, ..Options::default() }));
+    rig.submit(command_with(8, Options { priority: 0, ..Options::default() }));
     rig.submit(NewJob { queue: queue("other"), ..command(9) });
     let full = Reason::Full { workers: 2, running: 3, slots: 3 };
     let behind =
@@ -178,7 +171,7 @@ fn rate_names_the_next_start() {
 fn failed_attempt_is_shown_with_its_retry() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
-    rig.submit(asks(1, Options { retries: 1, backoff_ms: 8_000, ..Options::default() }));
+    rig.submit(command_with(1, Options { retries: 1, backoff_ms: 8_000, ..Options::default() }));
     let fence = rig.assign_one(1, "w", 1);
     rig.report(update(1, fence, false));
     let held = rig.machine.job(id(1)).unwrap().held_ms();
@@ -201,7 +194,7 @@ fn running_job_explains_its_worker_choice() {
     rig.register_commands("b", 4);
     rig.register(registration("m", 1, 1, Serves::Payloads(vec![queue("default")])));
     rig.submit_commands([1]);
-    rig.submit(asks(2, Options { timeout_ms: Some(7_000), ..Options::default() }));
+    rig.submit(command_with(2, Options { timeout_ms: Some(7_000), ..Options::default() }));
     rig.assign_one(1, "a", 1);
     rig.now = 3_000;
     let fence = rig.assign_one(2, "a", 1);
@@ -251,13 +244,10 @@ fn finished_job_shows_its_outcome() {
 
 #[test]
 fn queue_position_is_exact_up_to_its_limit() {
-    // Skip `assert_consistent` after each entry, because it recounts everything.
     let mut rig = Rig::new();
     for first in (0..20_000).step_by(100) {
         let jobs = (first..first + 100).map(command).collect();
-        let stamped =
-            crate::jobs::command::Stamped { now: Millis(1_000), command: Command::SubmitJob(jobs) };
-        rig.machine.apply(rig.machine.applied_index().next(), &stamped);
+        rig.apply_unchecked(Command::SubmitJob(jobs));
     }
     assert_eq!(rig.submit(command(30_000)), SubmitOutcome::Created);
     let behind = Reason::Behind { priority: 5, ahead: 20_000, higher: 0, is_more: false };

@@ -8,8 +8,9 @@ use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Reason;
-use crate::queue::tests::scheduler::groups::{NONE, rig, with};
-use crate::queue::tests::support::{Rig, id, queue};
+use crate::queue::tests::builders::{id, queue};
+use crate::queue::tests::rig::{NONE, Rig};
+use crate::queue::tests::scheduler::groups::{rig, set_rule, submit_to, with};
 use crate::types::Tag;
 
 fn higher(rig: &Rig, number: u64) -> Option<u64> {
@@ -24,13 +25,13 @@ fn higher_priorities_are_counted_across_the_queue() {
     for rule in [Limit(None), Limit(Some(1)), OrderedLimit(1)] {
         let mut rig = rig(4);
         rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
-        rig.set_rule(rule);
+        set_rule(&mut rig, rule);
         for (number, group) in (1..).zip(["big", "big", "big", "other", ""]) {
             rig.submit(with(number, group, urgent()));
         }
         // No worker serves this job, so it delays nothing.
         rig.submit(with(6, "gpu", Options { tags: Tags::new(Tag::new("gpu")), ..urgent() }));
-        rig.submit_to(11, &["small", ""]);
+        submit_to(&mut rig, 11, &["small", ""]);
         assert_eq!(rig.start(), [1]);
         assert_eq!([11, 12].map(|number| higher(&rig, number)), [Some(4); 2], "{rule:?}");
         rig.fail(1, NextStep::HoldGroup(60_000));
@@ -41,9 +42,9 @@ fn higher_priorities_are_counted_across_the_queue() {
 #[test]
 fn advice_to_end_a_hold_never_names_a_scheduled_job() {
     let mut rig = rig(1);
-    rig.submit_to(1, &["a"]);
+    submit_to(&mut rig, 1, &["a"]);
     rig.submit(with(2, "a", Options { delay_ms: Some(1 << 27), ..Options::default() }));
-    rig.submit_to(3, &["a"]);
+    submit_to(&mut rig, 3, &["a"]);
     assert_eq!(rig.start(), [1]);
     rig.fail(1, NextStep::HoldGroup(60_000));
     for named in [3, 1] {
@@ -69,7 +70,7 @@ fn deadlock_is_named_without_revealing_other_queues() {
             assert_eq!(rig.submit(job), SubmitOutcome::Created);
         }
         assert!(!(1..=4).any(|number| is_deadlocked(&rig, number)));
-        rig.set_rule(GroupRuleChange::OrderedLimit(1));
+        set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
         assert_eq!(rig.start(), NONE);
         assert!((1..=4).all(|number| is_deadlocked(&rig, number)));
         for (number, start) in [(2, "It is in a"), (3, "It is in a"), (4, "It is waiting behind")] {

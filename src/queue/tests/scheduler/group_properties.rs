@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::groups::{member, rig};
 use crate::jobs::command::{Command, Event, Outcome};
 use crate::jobs::groups::{GroupRuleChange, GroupRules};
 use crate::jobs::job::Status;
@@ -13,8 +12,10 @@ use crate::jobs::queue_rules::Rate;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::tests::properties::{Op, check_reasons, op, records, restored, run};
-use crate::queue::tests::support::{id, queue};
+use crate::queue::tests::builders::{id, queue};
+use crate::queue::tests::properties::{Op, check_reasons, op, run};
+use crate::queue::tests::rig::{records, restored};
+use crate::queue::tests::scheduler::groups::{member, rig};
 use crate::types::{GroupName, JobId, Level, QueueName};
 
 type Key = (QueueName, GroupName);
@@ -140,7 +141,7 @@ proptest! {
         let (before, after) = ops.split_at(cut.min(ops.len()));
         let mut machine = machine();
         run(&mut machine, before, &mut |_, _, _| {});
-        let mut copy = restored(&records(&machine));
+        let mut copy = restored(&machine);
         prop_assert!(copy == machine);
         run(&mut machine, after, &mut |_, _, _| {});
         run(&mut copy, after, &mut |_, _, _| {});

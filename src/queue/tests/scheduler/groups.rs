@@ -8,20 +8,15 @@ use crate::jobs::options::{Options, Tags};
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::jobs::reason::Reason;
 use crate::queue::query::list::Filter;
-use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::tests::formats::level::raise;
-use crate::queue::tests::properties::{records, restored};
-use crate::queue::tests::support::{Rig, command, id, pair, payload, queue, registration, update};
-use crate::types::{Fence, GroupName, Level, Tag};
-
-pub(crate) const NONE: [u64; 0] = [];
+use crate::queue::tests::builders::{
+    command, id, pair, payload, queue, registration, tags, update,
+};
+use crate::queue::tests::rig::{NONE, Rig};
+use crate::types::{GroupName, Level, Tag};
 
 /// Creates a rig at level 7 with the worker `w`.
 pub(crate) fn rig(slots: u32) -> Rig {
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::GROUPS);
-    rig.register_commands("w", slots);
-    rig
+    Rig::at(Level::GROUPS).with_worker(slots)
 }
 
 /// Builds a command. An empty name means no group.
@@ -35,78 +30,44 @@ pub(crate) fn with(number: u64, group: &str, options: Options) -> NewJob {
     NewJob { queue: queue("q"), options, ..command(number) }
 }
 
-impl Rig {
-    /// Submits one job for each name to the queue `q`, numbered from `first`.
-    pub(crate) fn submit_to(&mut self, first: u64, groups: &[&str]) {
-        for (number, group) in (first..).zip(groups) {
-            assert_eq!(self.submit(member(number, "q", group)), SubmitOutcome::Created);
-        }
-    }
+/// Submits one job for each name to the queue `q`, numbered from `first`.
+pub(crate) fn submit_to(rig: &mut Rig, first: u64, groups: &[&str]) {
+    rig.submit_all((first..).zip(groups).map(|(number, group)| member(number, "q", group)));
+}
 
-    pub(crate) fn set_rule(&mut self, change: GroupRuleChange) {
-        let outcome = self.apply(Command::ChangeGroupRules(queue("q"), change));
-        assert!(matches!(outcome, Outcome::QueueChanged(QueueOutcome::Changed { .. })));
-    }
+pub(crate) fn set_rule(rig: &mut Rig, change: GroupRuleChange) {
+    let outcome = rig.apply(Command::ChangeGroupRules(queue("q"), change));
+    assert!(matches!(outcome, Outcome::QueueChanged(QueueOutcome::Changed { .. })));
+}
 
-    /// Applies what the scheduler chooses, and returns the jobs' numbers.
-    pub(crate) fn start(&mut self) -> Vec<u64> {
-        let pairs = schedule(&self.machine, &|_, _| true, &Proposed::default(), 4096);
-        assert_eq!(self.assign(pairs.clone()), pairs.len());
-        pairs.iter().map(|pair| (1..2_000).find(|it| id(*it) == pair.job).unwrap()).collect()
-    }
+/// Completes up to `count` jobs on a worker that has one slot, and returns their order.
+fn drain(rig: &mut Rig, count: usize) -> Vec<u64> {
+    let next = || rig.start().pop().inspect(|number| rig.finish(*number, true));
+    std::iter::from_fn(next).take(count).collect()
+}
 
-    pub(crate) fn fence(&self, number: u64) -> Fence {
-        self.machine.job(id(number)).unwrap().fence().unwrap()
-    }
-
-    pub(crate) fn finish(&mut self, number: u64, completed: bool) {
-        self.report(update(number, self.fence(number), completed));
-    }
-
-    /// Completes up to `count` jobs on a worker that has one slot, and returns their order.
-    fn drain(&mut self, count: usize) -> Vec<u64> {
-        let next = || self.start().pop().inspect(|number| self.finish(*number, true));
-        std::iter::from_fn(next).take(count).collect()
-    }
-
-    pub(crate) fn pass(&mut self, ms: u64) {
-        self.now += ms;
-        self.apply(Command::Tick);
-    }
-
-    /// Returns the text of one of a job's named reasons.
-    pub(crate) fn reason(&self, number: u64, wanted: &str) -> String {
-        let reasons = self.machine.why(id(number)).unwrap().reasons;
-        let found = reasons.iter().find_map(|reason| {
-            let Reason::Other { name, text } = reason else { return None };
-            (name == wanted).then(|| text.clone())
-        });
-        found.unwrap_or_else(|| panic!("no {wanted} among {reasons:?}"))
-    }
-
-    fn group_count(&self) -> u64 {
-        self.machine.groups(&queue("q"), 0).count
-    }
+fn group_count(rig: &Rig) -> u64 {
+    rig.machine.groups(&queue("q"), 0).count
 }
 
 #[test]
 fn newcomer_gets_the_next_slot_from_a_flood_also_after_a_restore() {
     let mut rig = rig(1);
-    rig.submit_to(1, &["flood"; 9]);
-    assert_eq!(rig.drain(2), [1, 2]);
-    rig.submit_to(11, &["small", "small", "", ""]);
-    rig.machine = restored(&records(&rig.machine));
-    assert_eq!(rig.drain(7), [11, 13, 3, 12, 14, 4, 5]);
+    submit_to(&mut rig, 1, &["flood"; 9]);
+    assert_eq!(drain(&mut rig, 2), [1, 2]);
+    submit_to(&mut rig, 11, &["small", "small", "", ""]);
+    rig.restore();
+    assert_eq!(drain(&mut rig, 7), [11, 13, 3, 12, 14, 4, 5]);
 }
 
 #[test]
 fn stream_of_newcomers_does_not_starve_a_group() {
     let mut rig = rig(1);
-    rig.submit_to(1, &["old"; 3]);
-    let mut order = rig.drain(1);
+    submit_to(&mut rig, 1, &["old"; 3]);
+    let mut order = drain(&mut rig, 1);
     for number in 11..15 {
-        rig.submit_to(number, &[&format!("new {number}")]);
-        order.extend(rig.drain(1));
+        submit_to(&mut rig, number, &[&format!("new {number}")]);
+        order.extend(drain(&mut rig, 1));
     }
     assert_eq!(order, [1, 11, 2, 12, 13]);
 }
@@ -114,23 +75,22 @@ fn stream_of_newcomers_does_not_starve_a_group() {
 #[test]
 fn priority_goes_before_turns() {
     let mut rig = rig(1);
-    rig.submit_to(1, &["a"]);
+    submit_to(&mut rig, 1, &["a"]);
     for number in [2, 3] {
         rig.submit(with(number, "b", Options { priority: 9, ..Options::default() }));
     }
-    assert_eq!(rig.drain(9), [2, 3, 1]);
+    assert_eq!(drain(&mut rig, 9), [2, 3, 1]);
 }
 
 #[test]
 fn queues_take_turns_only_from_level_7() {
     for (level, expected) in [(Level::CORRECTIONS, [1, 2, 3, 4]), (Level::GROUPS, [1, 4, 2, 3])] {
-        let mut rig = Rig::new();
-        raise(&mut rig, level);
+        let mut rig = Rig::at(level);
         rig.register_commands("w", 1);
         for (number, name) in (1..).zip(["bulk", "bulk", "bulk", "mail"]) {
             rig.submit(member(number, name, ""));
         }
-        assert_eq!(rig.drain(9), expected);
+        assert_eq!(drain(&mut rig, 9), expected);
     }
 }
 
@@ -138,14 +98,13 @@ fn queues_take_turns_only_from_level_7() {
 fn start_of_the_only_tagged_job_uses_the_turn_of_its_queue() {
     let tags = Tags::new([Tag::new("x").unwrap()]);
     for group in ["", "g"] {
-        let mut rig = Rig::new();
-        raise(&mut rig, Level::GROUPS);
+        let mut rig = Rig::at(Level::GROUPS);
         let worker = registration("w", 1, 1, Serves::Commands);
         rig.register(Registration { tags: tags.clone(), ..worker });
         rig.submit(with(1, group, Options { tags: tags.clone(), ..Options::default() }));
         rig.submit(member(2, "q", ""));
         rig.submit(member(11, "other", ""));
-        assert_eq!(rig.drain(3), [1, 11, 2]);
+        assert_eq!(drain(&mut rig, 3), [1, 11, 2]);
     }
 }
 
@@ -157,15 +116,14 @@ fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
     let payloads = registration("idle", 1, 1, Serves::Payloads(vec![queue("q")]));
     let tagged = Registration { tags: tags("y"), ..registration("idle", 1, 1, Serves::Commands) };
     for (idle, last) in [(payloads, payload(4, "q", b"")), (tagged, with(4, "", needs("y")))] {
-        let mut rig = Rig::new();
-        raise(&mut rig, Level::GROUPS);
+        let mut rig = Rig::at(Level::GROUPS);
         rig.register(Registration { tags: tags("x"), ..registration("w", 1, 1, Serves::Commands) });
         rig.register(idle);
         rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
         (1..=3).for_each(|number| _ = rig.submit(with(number, "", needs("x"))));
         rig.submit(last);
         rig.submit(NewJob { queue: queue("other"), ..with(11, "", needs("x")) });
-        assert_eq!(rig.drain(1), [1]);
+        assert_eq!(drain(&mut rig, 1), [1]);
         assert_eq!(rig.start(), [11, 4]);
     }
 }
@@ -174,8 +132,7 @@ fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
 fn ungrouped_jobs_cannot_use_the_turn_of_a_job_for_other_workers() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::GROUPS);
+    let mut rig = Rig::at(Level::GROUPS);
     for name in ["x", "y"] {
         let worker = registration(name, 1, 1, Serves::Commands);
         rig.register(Registration { tags: tags(name), ..worker });
@@ -184,26 +141,24 @@ fn ungrouped_jobs_cannot_use_the_turn_of_a_job_for_other_workers() {
     (1..=3).for_each(|number| _ = rig.submit(with(number, "", needs("x"))));
     rig.submit(with(4, "", needs("y")));
     rig.submit(with(11, "g", needs("x")));
-    assert_eq!(rig.drain(5), [1, 11, 2, 3, 4]);
+    assert_eq!(drain(&mut rig, 5), [1, 11, 2, 3, 4]);
 }
 
 /// A queue with more than 32 sets of tags does not update the turns of lines with several tags.
 #[test]
 fn queue_with_many_tag_sets_takes_turns() {
-    let tags = |names: &[&str]| Tags::new(names.iter().map(|name| Tag::new(name).unwrap()));
     let needs = |names: &[&str]| Options { tags: tags(names), ..Options::default() };
     for rival in [member(11, "other", ""), member(11, "q", "g")] {
-        let mut rig = Rig::new();
-        raise(&mut rig, Level::GROUPS);
+        let mut rig = Rig::at(Level::GROUPS);
         let worker = registration("w", 1, 1, Serves::Commands);
         rig.register(Registration { tags: tags(&["a", "b"]), ..worker });
-        rig.submit_to(1, &[""; 3]);
+        submit_to(&mut rig, 1, &[""; 3]);
         rig.submit(with(4, "", needs(&["a", "b"])));
         for number in 100..132 {
             rig.submit(with(number, "", needs(&[&format!("unserved{number}")])));
         }
         rig.submit(rival);
-        assert_eq!(rig.drain(5), [1, 11, 2, 3, 4]);
+        assert_eq!(drain(&mut rig, 5), [1, 11, 2, 3, 4]);
     }
 }
 
@@ -211,8 +166,7 @@ fn queue_with_many_tag_sets_takes_turns() {
 fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
-    let mut rig = Rig::new();
-    raise(&mut rig, Level::GROUPS);
+    let mut rig = Rig::at(Level::GROUPS);
     for name in ["x", "y"] {
         rig.register(Registration {
             tags: tags(name),
@@ -238,22 +192,22 @@ fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
 #[test]
 fn limit_applies_to_each_group_and_not_to_ungrouped_jobs() {
     let mut rig = rig(9);
-    rig.set_rule(GroupRuleChange::Limit(Some(1)));
-    rig.submit_to(1, &["a", "a", "b", "", ""]);
+    set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
+    submit_to(&mut rig, 1, &["a", "a", "b", "", ""]);
     assert_eq!(rig.start(), [1, 3, 4, 5]);
     assert_eq!(rig.assign(vec![pair(2, "w", 1)]), 0);
     let text = rig.reason(2, "group_at_limit");
     assert!(text.contains("'a'") && text.contains("1 of 1"), "{text}");
     assert!(text.contains(&id(1).to_string()), "{text}");
-    rig.set_rule(GroupRuleChange::Limit(None));
+    set_rule(&mut rig, GroupRuleChange::Limit(None));
     assert_eq!(rig.start(), [2]);
 }
 
 #[test]
 fn cancelled_attempt_holds_its_slot_until_it_has_stopped() {
     let mut rig = rig(9);
-    rig.set_rule(GroupRuleChange::OrderedLimit(1));
-    rig.submit_to(1, &["a", "a"]);
+    set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
+    submit_to(&mut rig, 1, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
     let fence = rig.fence(1);
     rig.cancel(1);
@@ -266,10 +220,10 @@ fn cancelled_attempt_holds_its_slot_until_it_has_stopped() {
 #[test]
 fn order_survives_retries_lost_workers_and_manual_retries() {
     let mut rig = rig(9);
-    rig.set_rule(GroupRuleChange::OrderedLimit(1));
+    set_rule(&mut rig, GroupRuleChange::OrderedLimit(1));
     rig.submit(with(1, "a", Options { retries: 1, backoff_ms: 1_000, ..Options::default() }));
     rig.submit(with(2, "a", Options { priority: 9, ..Options::default() }));
-    rig.submit_to(3, &["a", "a"]);
+    submit_to(&mut rig, 3, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
     rig.finish(1, false);
     assert_eq!(rig.start(), NONE);
@@ -289,26 +243,26 @@ fn order_survives_retries_lost_workers_and_manual_retries() {
     rig.apply(Command::RetryJob(vec![id(2)]));
     assert_eq!(rig.start(), NONE);
     rig.finish(3, true);
-    assert_eq!(rig.drain(9), [2, 4]);
-    assert_eq!(rig.group_count(), 0);
+    assert_eq!(drain(&mut rig, 9), [2, 4]);
+    assert_eq!(group_count(&rig), 0);
 }
 
 #[test]
 fn rate_is_remembered_while_the_group_is_empty_and_no_longer() {
     let mut rig = rig(9);
-    rig.set_rule(GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 1_000 })));
-    rig.submit_to(1, &["a"]);
-    assert_eq!(rig.drain(9), [1]);
-    rig.submit_to(2, &["a", "b"]);
-    assert_eq!(rig.drain(9), [3]);
+    set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 1_000 })));
+    submit_to(&mut rig, 1, &["a"]);
+    assert_eq!(drain(&mut rig, 9), [1]);
+    submit_to(&mut rig, 2, &["a", "b"]);
+    assert_eq!(drain(&mut rig, 9), [3]);
     assert!(rig.reason(2, "group_rate").contains("at most 1 job in 1s"));
     rig.pass(999);
     assert_eq!(rig.start(), NONE);
     rig.pass(1);
-    assert_eq!(rig.drain(9), [2]);
-    assert_eq!(rig.group_count(), 1);
+    assert_eq!(drain(&mut rig, 9), [2]);
+    assert_eq!(group_count(&rig), 1);
     rig.pass(1_000);
-    assert_eq!(rig.group_count(), 0);
+    assert_eq!(group_count(&rig), 0);
 }
 
 #[test]
@@ -317,11 +271,11 @@ fn rule_change_binds_at_once_and_unblocks_over_several_entries() {
     let jobs = (0..1_200).map(|at| member(1 + at, "q", &format!("g{}", at % 600)));
     rig.apply(Command::SubmitJob(jobs.collect()));
     assert_eq!(rig.assign((1..=600).map(|number| pair(number, "w", 1)).collect()), 600);
-    rig.set_rule(GroupRuleChange::Limit(Some(1)));
+    set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
     assert_eq!(rig.assign((601..=1_200).map(|number| pair(number, "w", 1)).collect()), 0);
     assert_eq!(rig.start(), NONE);
-    rig.set_rule(GroupRuleChange::Limit(Some(2)));
-    rig.machine = restored(&records(&rig.machine));
+    set_rule(&mut rig, GroupRuleChange::Limit(Some(2)));
+    rig.restore();
     let mut counts = Vec::new();
     while counts.iter().sum::<usize>() < 600 && counts.len() < 5 {
         counts.push(rig.start().len());
@@ -333,7 +287,7 @@ fn rule_change_binds_at_once_and_unblocks_over_several_entries() {
 fn why_counts_the_groups_ahead_and_names_holders_that_wait() {
     let mut rig = rig(9);
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
-    rig.submit_to(1, &["a", "b", "c", "d"]);
+    submit_to(&mut rig, 1, &["a", "b", "c", "d"]);
     assert_eq!(rig.start(), [1]);
     assert!(rig.reason(4, "turn").contains("behind 2 other groups"));
     rig.apply(Command::NoteAttempt(AttemptNote::new(id(1), rig.fence(1), Note::Awaits(id(4)))));
@@ -344,7 +298,7 @@ fn why_counts_the_groups_ahead_and_names_holders_that_wait() {
 #[test]
 fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
     let mut rig = rig(1);
-    rig.submit_to(1, &["b", "a", "b", "c", "b", "c", ""]);
+    submit_to(&mut rig, 1, &["b", "a", "b", "c", "b", "c", ""]);
     rig.start();
     let groups = rig.machine.groups(&queue("q"), 2);
     let rows = groups.busiest.iter().map(|it| (it.name.as_str(), it.pending, it.running));
@@ -357,11 +311,11 @@ fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
 #[test]
 fn rate_change_delays_only_groups_that_have_just_started_a_job() {
     let mut rig = rig(9);
-    rig.set_rule(GroupRuleChange::Rate(Some(Rate { count: 10, per_ms: 1_000 })));
-    rig.submit_to(1, &["a", "a"]);
+    set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 10, per_ms: 1_000 })));
+    submit_to(&mut rig, 1, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
-    rig.submit_to(3, &["b", "b"]);
-    rig.set_rule(GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 3_600_000 })));
+    submit_to(&mut rig, 3, &["b", "b"]);
+    set_rule(&mut rig, GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 3_600_000 })));
     assert_eq!(rig.start(), [3]);
     rig.pass(1_000);
     assert_eq!(rig.start(), NONE);
@@ -370,7 +324,7 @@ fn rate_change_delays_only_groups_that_have_just_started_a_job() {
 #[test]
 fn jobs_of_a_group_share_only_equal_options() {
     let mut rig = rig(1);
-    rig.submit_to(1, &["a", "a"]);
+    submit_to(&mut rig, 1, &["a", "a"]);
     rig.submit(with(3, "a", Options { retries: 2, ..Options::default() }));
     let options = |number| rig.machine.job(id(number)).unwrap().options();
     assert!(std::ptr::eq(options(1), options(2)));
@@ -380,8 +334,8 @@ fn jobs_of_a_group_share_only_equal_options() {
 #[test]
 fn job_of_a_full_group_counts_as_waiting() {
     let mut rig = rig(9);
-    rig.set_rule(GroupRuleChange::Limit(Some(1)));
-    rig.submit_to(1, &["a", "a"]);
+    set_rule(&mut rig, GroupRuleChange::Limit(Some(1)));
+    submit_to(&mut rig, 1, &["a", "a"]);
     assert_eq!(rig.start(), [1]);
     assert_eq!(rig.machine.first_waiting(&queue("q")).map(|job| job.id), Some(id(2)));
 }
@@ -393,7 +347,7 @@ fn why_names_the_limit_on_tag_combinations() {
         let tags = Tags::new([Tag::new(format!("t{number}").as_str()).unwrap()]);
         rig.submit(with(number, "a", Options { tags, priority: 9, ..Options::default() }));
     }
-    rig.submit_to(33, &["a"]);
+    submit_to(&mut rig, 33, &["a"]);
     assert_eq!(rig.start(), NONE);
     assert!(rig.reason(33, "group_tag_limit").contains("33 combinations"));
     assert!(!rig.machine.why(id(33)).unwrap().reasons.contains(&Reason::Next));
@@ -405,7 +359,7 @@ fn why_names_the_limit_on_tag_combinations() {
 fn job_that_does_not_fit_is_not_overtaken_by_its_group() {
     use SubmitOutcome::{Created, Exhausted, Known};
     let mut rig = rig(9);
-    rig.submit_to(1, &["a"]);
+    submit_to(&mut rig, 1, &["a"]);
     let resident_bytes_max = rig.machine.resident_bytes() + 20_000;
     rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));
     let words = ["echo".to_owned(), "x".repeat(30_000)];

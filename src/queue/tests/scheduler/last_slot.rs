@@ -1,6 +1,5 @@
 //! The reservation of a limit's last slot for a job whose workers are busy.
 
-use super::groups::{NONE, rig, with};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::Intake;
@@ -8,8 +7,9 @@ use crate::jobs::job::{NewJob, Serves};
 use crate::jobs::next_step::{AttemptNote, Note};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::queue_rules::QueueChange;
-use crate::queue::tests::formats::level::raise;
-use crate::queue::tests::support::{Rig, id, queue, registration, worker};
+use crate::queue::tests::builders::{id, queue, registration, worker};
+use crate::queue::tests::rig::{NONE, Rig};
+use crate::queue::tests::scheduler::groups::{rig, submit_to, with};
 use crate::types::{Incarnation, Level, Tag};
 
 fn gpu() -> Tags {
@@ -31,7 +31,7 @@ fn per_queue(limit: u32) -> Command {
 /// Returns a rig whose only GPU runs job 100, the first of another queue's backlog.
 fn busy_gpu(level: Level, rule: Command) -> Rig {
     let mut rig = rig(4);
-    raise(&mut rig, level);
+    rig.raise(level);
     rig.register(Registration { tags: gpu(), ..registration("gpu", 1, 1, Serves::Commands) });
     rig.apply(rule);
     for number in 100..110 {
@@ -49,7 +49,7 @@ fn urgent_job_gets_both_slots_from_level_8() {
         {
             let mut rig = busy_gpu(level, rule);
             rig.submit(gpu_job(1, "a", priority));
-            rig.submit_to(2, &["a"; 12]);
+            submit_to(&mut rig, 2, &["a"; 12]);
             let mut started = vec![100];
             // The jobs end one at a time, in the order of their starts.
             for oldest in 0..6 {
@@ -65,7 +65,7 @@ fn urgent_job_gets_both_slots_from_level_8() {
 fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
     for rule in [per_group(3), per_queue(3)] {
         let mut rig = busy_gpu(Level::RESILIENCE, rule);
-        rig.submit_to(1, &["a"; 4]);
+        submit_to(&mut rig, 1, &["a"; 4]);
         rig.submit(gpu_job(11, "a", 9));
         rig.submit(gpu_job(12, "a", 9));
         assert_eq!(rig.start(), [1, 2]);
@@ -81,7 +81,7 @@ fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
 fn reservation_lapses_behind_a_long_attempt() {
     let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
     rig.submit(gpu_job(1, "a", 9));
-    rig.submit_to(2, &["a"]);
+    submit_to(&mut rig, 2, &["a"]);
     for (passed_ms, started) in [(299_000, &[][..]), (1000, &[2])] {
         rig.now += passed_ms;
         rig.apply(Command::Tick);
@@ -92,7 +92,7 @@ fn reservation_lapses_behind_a_long_attempt() {
 #[test]
 fn only_the_group_whose_turn_is_next_waits() {
     let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
-    rig.submit_to(1, &["a", "b", "c"]);
+    submit_to(&mut rig, 1, &["a", "b", "c"]);
     for (number, group) in (11..).zip(["a", "b", "c"]) {
         rig.submit(gpu_job(number, group, 9));
     }
@@ -102,7 +102,7 @@ fn only_the_group_whose_turn_is_next_waits() {
 #[test]
 fn slot_is_not_reserved_for_a_job_that_could_not_use_it() {
     let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
-    rig.submit_to(1, &["a"]);
+    submit_to(&mut rig, 1, &["a"]);
     rig.submit(gpu_job(2, "a", 8));
     assert_eq!(rig.start(), NONE);
     for change in [

@@ -5,8 +5,9 @@ use crate::jobs::job::Serves;
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::tests::support::{Rig, command, id, pair, payload, queue, registration, update};
-use crate::types::{JobId, Millis};
+use crate::queue::tests::builders::{command, id, pair, payload, queue, registration, update};
+use crate::queue::tests::rig::Rig;
+use crate::types::JobId;
 
 /// A rig with a command worker and a payload worker for `mail` and `post`, with nine slots each.
 fn rig() -> Rig {
@@ -133,11 +134,9 @@ fn invalid_rules_and_excess_queues_are_rejected() {
     let never = Rate { count: 1, per_ms: 0 };
     let outcome = change(&mut rig, "q", QueueChange::Rate(Some(never)));
     assert!(matches!(outcome, QueueOutcome::Invalid(_)));
-    let machine = &mut rig.machine;
     for number in 0..=RULED_QUEUES_MAX {
         let command = Command::ChangeQueue(queue(&format!("q{number}")), QueueChange::Pause);
-        let stamped = crate::jobs::command::Stamped { now: Millis(1), command };
-        let outcome = machine.apply(machine.applied_index().next(), &stamped).outcome;
+        let outcome = rig.apply_unchecked(command);
         let is_taken = matches!(outcome, Outcome::QueueChanged(QueueOutcome::Changed { .. }));
         assert_eq!(is_taken, number < RULED_QUEUES_MAX);
     }

@@ -1,28 +1,20 @@
-//! Tests the scheduling of sized jobs, their grants and their usage.
+//! The scheduling of sized jobs, their grants and their usage.
 
-use crate::jobs::command::{Command, Outcome, Pair, Registration, Stamped, SubmitOutcome};
+use crate::jobs::command::{Command, Outcome, SubmitOutcome};
 use crate::jobs::command_setup::Setup;
-use crate::jobs::job::{Body, NewJob, Serves, Status, StatusUpdate, Verdict};
+use crate::jobs::job::{Body, NewJob, Serves, Status};
 use crate::jobs::lease::{Lease, ProcessClaim, ProcessId};
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
-use crate::jobs::options::{Options, Tags};
+use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Reason;
 use crate::jobs::resources::{Usage, parse_amount};
 use crate::queue::apply::resources::SIZES_MAX;
-use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Proposed, place, schedule};
-use crate::queue::snapshot::restore::Restore;
-use crate::queue::{codec, step_counter};
-use crate::types::{GroupName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
-
-/// A state machine that is checked, and restored from its image, after every entry.
-struct Rig {
-    machine: Machine,
-    is_checked: bool,
-    submitted: u128,
-    incarnations: u64,
-}
+use crate::queue::step_counter;
+use crate::queue::tests::builders::{command_with, id, pair, queue, registration, update, worker};
+use crate::queue::tests::rig::{NONE, Rig};
+use crate::types::{GroupName, Level};
 
 fn pairs(text: &str) -> impl Iterator<Item = (String, &str)> {
     text.split_whitespace().map(|it| it.split_once('=').unwrap()).map(|(a, b)| (a.into(), b))
@@ -34,129 +26,98 @@ fn sized(slots: u32, needs: &str) -> Options {
     Options { setup: setup.shared(), ..Options::default() }
 }
 
-fn name(worker: &str) -> WorkerId {
-    WorkerId::new(worker).unwrap()
+/// Creates a rig with workers that each have a name, slots and resources.
+fn with_workers(workers: &[(&str, u32, &str)]) -> Rig {
+    let mut rig = Rig::restoring(Level::RESILIENCE);
+    for (name, slots, resources) in workers {
+        register(&mut rig, name, *slots, resources);
+    }
+    rig
 }
 
-impl Rig {
-    fn new(workers: &[(&str, u32, &str)]) -> Self {
-        let mut rig =
-            Self { machine: Machine::new(), is_checked: true, submitted: 0, incarnations: 0 };
-        rig.machine.apply_level(Index(1), Level::RESILIENCE);
-        workers.iter().for_each(|(worker, slots, all)| rig.register(worker, *slots, Some(all)));
-        rig
-    }
+/// Registers a new process. The first one has incarnation 1.
+fn register(rig: &mut Rig, name: &str, slots: u32, resources: &str) {
+    let incarnation = rig.machine.applied_index().0;
+    let new = registration(name, incarnation, slots, Serves::Commands);
+    let id = ProcessId(u128::from(incarnation).to_be_bytes());
+    let resources = pairs(resources).map(|(name, all)| (name, all.parse().unwrap())).collect();
+    rig.apply(Command::RegisterProcess(new, ProcessClaim { id, kept: Vec::new(), resources }));
+}
 
-    fn apply(&mut self, command: Command) -> Outcome {
-        let entry = codec::encode(&Stamped { now: Millis(self.machine.now().0 + 1), command });
-        let index = self.machine.applied_index().next();
-        let outcome = self.machine.apply(index, &codec::decode(&entry).unwrap()).outcome;
-        if self.is_checked {
-            self.machine.assert_consistent();
-            let mut restore = Restore::new();
-            self.machine.records().for_each(|record| restore.push(&record).unwrap());
-            self.machine = restore.finish().unwrap();
-        }
-        outcome
-    }
+/// Returns a number above those of all submitted jobs.
+fn next_number(rig: &Rig) -> u64 {
+    rig.machine.next_sequence + 1
+}
 
-    /// Registers a new process, or a released worker if there are no `resources`.
-    fn register(&mut self, worker: &str, slots: u32, resources: Option<&str>) {
-        self.incarnations += 1;
-        let (worker, incarnation) = (name(worker), Incarnation(self.incarnations));
-        let (serves, tags) = (Serves::Commands, Tags::default());
-        let new = Registration { worker, incarnation, slots, serves, tags, gave_up: None };
-        let id = ProcessId(u128::from(self.incarnations).to_be_bytes());
-        self.apply(match resources.map(|it| pairs(it).map(|(a, b)| (a, b.parse().unwrap()))) {
-            Some(all) => Command::RegisterProcess(
-                new,
-                ProcessClaim { id, kept: Vec::new(), resources: all.collect() },
-            ),
-            None => Command::RegisterWorker(new),
-        });
-    }
+fn new_job(number: u64, name: &str, options: Options) -> NewJob {
+    NewJob { queue: queue(name), ..command_with(number, options) }
+}
 
-    fn job(&mut self, queue: &str, options: Options) -> NewJob {
-        self.submitted += 1;
-        let (id, body) = (JobId(self.submitted.to_be_bytes()), Body::Command(vec!["true".into()]));
-        NewJob {
-            id,
-            queue: QueueName::new(queue).unwrap(),
-            body,
-            options: Options::shared(options),
-        }
-    }
+/// Submits a command, and returns its number.
+fn submit(rig: &mut Rig, queue: &str, options: Options) -> u64 {
+    let number = next_number(rig);
+    rig.submit_all([new_job(number, queue, options)]);
+    number
+}
 
-    fn submit(&mut self, queue: &str, options: Options) -> JobId {
-        let job = self.job(queue, options);
-        let outcome = self.apply(Command::SubmitJob(vec![job.clone()]));
-        assert_eq!(outcome, Outcome::Submitted(vec![SubmitOutcome::Created]));
-        job.id
-    }
+fn report(rig: &mut Rig, job: u64, completed: bool, usage: Usage) {
+    let (update, next) = (update(job, rig.fence(job), completed), NextStep::Usual);
+    rig.apply(Command::ReportAttempts(vec![AttemptReport { update, next, usage }]));
+}
 
-    /// Runs the scheduler, and returns the jobs that start. No assignment may be rejected.
-    fn start(&mut self) -> Vec<JobId> {
-        let pairs = schedule(&self.machine, &|_, _| true, &Proposed::default(), 256);
-        assert_eq!(self.apply(Command::AssignJob(pairs.clone())), Outcome::Assigned(pairs.len()));
-        pairs.iter().map(|pair| pair.job).collect()
-    }
+fn finish(rig: &mut Rig, job: u64) {
+    report(rig, job, true, Usage::default());
+}
 
-    fn report(&mut self, job: JobId, completed: bool, usage: Usage) {
-        let fence = self.machine.job(job).unwrap().fence().unwrap();
-        let verdict = Verdict { completed, ..Verdict::failed(String::new()) };
-        let (update, next) = (StatusUpdate { job, fence, verdict }, NextStep::Usual);
-        self.apply(Command::ReportAttempts(vec![AttemptReport { update, next, usage }]));
-    }
+fn note_awaits(rig: &mut Rig, parent: u64, child: u64) {
+    let note = AttemptNote::new(id(parent), rig.fence(parent), Note::Awaits(id(child)));
+    rig.apply(Command::NoteAttempt(note));
+}
 
-    fn finish(&mut self, job: JobId) {
-        self.report(job, true, Usage::default());
-    }
+fn holds(rig: &Rig, job: u64) -> String {
+    rig.machine.job_usage(rig.job(job)).resources.to_string()
+}
 
-    fn holds(&self, job: JobId) -> String {
-        self.machine.job_usage(self.machine.job(job).unwrap()).resources.to_string()
-    }
+fn worker_of(rig: &Rig, job: u64) -> &str {
+    rig.job(job).worker().unwrap().as_str()
+}
 
-    fn worker_of(&self, job: JobId) -> &str {
-        self.machine.job(job).unwrap().worker().unwrap().as_str()
-    }
-
-    fn why(&self, job: JobId) -> String {
-        let text = |reason: Reason| {
-            let Reason::Other { name, text } = reason else { return format!("{reason:?}\n") };
-            format!("{name}: {text}\n")
-        };
-        self.machine.why(job).unwrap().reasons.into_iter().map(text).collect()
-    }
+fn why(rig: &Rig, job: u64) -> String {
+    let text = |reason: Reason| {
+        let Reason::Other { name, text } = reason else { return format!("{reason:?}\n") };
+        format!("{name}: {text}\n")
+    };
+    rig.machine.why(id(job)).unwrap().reasons.into_iter().map(text).collect()
 }
 
 #[test]
 fn job_goes_to_the_least_loaded_worker_on_which_it_fits() {
-    let mut rig = Rig::new(&[("a", 8, ""), ("b", 8, "gpu=0,1"), ("c", 16, "gpu=7,")]);
-    rig.register("released", 64, None);
-    let wide = rig.submit("q", sized(12, ""));
-    let [first, second, third, fourth] = [(); 4].map(|()| rig.submit("q", sized(1, "gpu=1")));
+    let mut rig = with_workers(&[("a", 8, ""), ("b", 8, "gpu=0,1"), ("c", 16, "gpu=7,")]);
+    rig.register_commands("released", 64);
+    let wide = submit(&mut rig, "q", sized(12, ""));
+    let [first, second, third, fourth] = [(); 4].map(|()| submit(&mut rig, "q", sized(1, "gpu=1")));
     assert_eq!(rig.start(), [wide, first, second, third]);
-    assert_eq!([wide, first, second, third].map(|it| rig.worker_of(it)), ["c", "b", "b", "c"]);
-    assert_eq!([first, second, third].map(|it| rig.holds(it)), ["gpu=0", "gpu=1", "gpu=7"]);
-    assert!(rig.why(fourth).contains("resources_busy: It needs gpu=1"), "{}", rig.why(fourth));
-    rig.finish(second);
-    assert_eq!((rig.start(), rig.holds(fourth)), (vec![fourth], "gpu=1".into()));
+    assert_eq!([wide, first, second, third].map(|it| worker_of(&rig, it)), ["c", "b", "b", "c"]);
+    assert_eq!([first, second, third].map(|it| holds(&rig, it)), ["gpu=0", "gpu=1", "gpu=7"]);
+    assert!(why(&rig, fourth).contains("resources_busy: It needs gpu=1"), "{}", why(&rig, fourth));
+    finish(&mut rig, second);
+    assert_eq!((rig.start(), holds(&rig, fourth)), (vec![fourth], "gpu=1".into()));
 }
 
 #[test]
 fn shared_devices_are_spread_before_they_are_shared() {
-    let mut rig = Rig::new(&[("a", 8, "gpu=0,0,1,1")]);
-    let jobs = ["gpu=2", "gpu=1", "gpu=1", "gpu=1"].map(|needs| rig.submit("q", sized(1, needs)));
+    let mut rig = with_workers(&[("a", 8, "gpu=0,0,1,1")]);
+    let jobs =
+        ["gpu=2", "gpu=1", "gpu=1", "gpu=1"].map(|needs| submit(&mut rig, "q", sized(1, needs)));
     assert_eq!(rig.start().len(), 3);
-    assert_eq!(jobs.map(|job| rig.holds(job)), ["gpu=0,1", "gpu=0", "gpu=1", ""]);
+    assert_eq!(jobs.map(|job| holds(&rig, job)), ["gpu=0,1", "gpu=0", "gpu=1", ""]);
 }
 
 #[test]
 fn proposed_and_stale_assignments_cannot_share_a_device() {
-    let mut rig = Rig::new(&[("a", 8, "gpu=0,")]);
-    let jobs = [(); 2].map(|()| rig.submit("q", sized(1, "gpu=1")));
-    let [first, second] =
-        jobs.map(|job| Pair { job, worker: name("a"), incarnation: Incarnation(1) });
+    let mut rig = with_workers(&[("a", 8, "gpu=0,")]);
+    let jobs = [(); 2].map(|()| submit(&mut rig, "q", sized(1, "gpu=1")));
+    let [first, second] = jobs.map(|job| pair(job, "a", 1));
     let mut proposed = Proposed::default();
     proposed.add(std::slice::from_ref(&first), &rig.machine);
     assert_eq!(schedule(&rig.machine, &|_, _| true, &proposed, 256), []);
@@ -166,39 +127,41 @@ fn proposed_and_stale_assignments_cannot_share_a_device() {
 #[test]
 fn stopping_and_detached_attempts_keep_their_devices() {
     crate::seeded_bugs::plant_for_test();
-    let mut rig = Rig::new(&[("a", 8, "gpu=0,1")]);
-    let cancelled = rig.submit("q", sized(1, "gpu=1"));
+    let mut rig = with_workers(&[("a", 8, "gpu=0,1")]);
+    let cancelled = submit(&mut rig, "q", sized(1, "gpu=1"));
     let setup =
         Setup { lease: Some(Lease::Fixed(60_000)), ..(*sized(1, "gpu=1").setup.unwrap()).clone() };
-    let leased = rig.submit("q", Options { setup: setup.shared(), ..Options::default() });
-    let [next, last] = [(); 2].map(|()| rig.submit("q", sized(1, "gpu=1")));
+    let leased = submit(&mut rig, "q", Options { setup: setup.shared(), ..Options::default() });
+    let [next, last] = [(); 2].map(|()| submit(&mut rig, "q", sized(1, "gpu=1")));
     assert_eq!(rig.start(), [cancelled, leased]);
-    rig.apply(Command::CancelJob(vec![cancelled]));
-    assert_eq!(rig.start(), []);
-    rig.finish(cancelled);
+    rig.cancel(cancelled);
+    assert_eq!(rig.start(), NONE);
+    finish(&mut rig, cancelled);
     assert_eq!(rig.start(), [next]);
-    rig.finish(next);
+    finish(&mut rig, next);
     // Another process takes the name, while the first one may still run its leased attempt.
-    rig.register("a", 8, Some("gpu=1,"));
-    assert_eq!(rig.start(), []);
-    rig.apply(Command::ForgetWorker(name("a")));
-    assert_eq!((rig.start(), rig.holds(leased)), (vec![leased], "gpu=1".into()));
-    assert_eq!(rig.machine.job(last).unwrap().status, Status::Pending);
+    register(&mut rig, "a", 8, "gpu=1,");
+    assert_eq!(rig.start(), NONE);
+    rig.apply(Command::ForgetWorker(worker("a")));
+    assert_eq!((rig.start(), holds(&rig, leased)), (vec![leased], "gpu=1".into()));
+    assert_eq!(rig.status(last), Status::Pending);
 }
 
 /// Returns how many small jobs start after a large one is submitted, and before it starts.
 fn small_starts_before_large(small_queue: &str, rule: Option<QueueChange>, sizes: u32) -> usize {
-    let mut rig = Rig::new(&[("a", 4, "gpu=0,1,2,3"), ("b", 4, "gpu=0,1,2,3")]);
-    rig.is_checked = sizes == 0;
-    rule.map(|rule| rig.apply(Command::ChangeQueue(QueueName::new("q").unwrap(), rule)));
-    (0..sizes).for_each(|number| _ = rig.submit("q", sized(5 + number, "")));
-    (0..8).for_each(|_| _ = rig.submit(small_queue, sized(1, "gpu=1")));
+    let mut rig = with_workers(&[("a", 4, "gpu=0,1,2,3"), ("b", 4, "gpu=0,1,2,3")]);
+    if sizes > 0 {
+        rig = rig.unchecked();
+    }
+    rule.map(|rule| rig.apply(Command::ChangeQueue(queue("q"), rule)));
+    (0..sizes).for_each(|number| _ = submit(&mut rig, "q", sized(5 + number, "")));
+    (0..8).for_each(|_| _ = submit(&mut rig, small_queue, sized(1, "gpu=1")));
     let mut running = std::collections::VecDeque::from(rig.start());
-    let large = rig.submit("q", sized(1, "gpu=4"));
-    (0..35).for_each(|_| _ = rig.submit(small_queue, sized(1, "gpu=1")));
+    let large = submit(&mut rig, "q", sized(1, "gpu=4"));
+    (0..35).for_each(|_| _ = submit(&mut rig, small_queue, sized(1, "gpu=1")));
     let mut passed = 0;
     loop {
-        rig.finish(running.pop_front().unwrap());
+        finish(&mut rig, running.pop_front().unwrap());
         let started = rig.start();
         if started.contains(&large) {
             return passed;
@@ -221,48 +184,44 @@ fn large_job_starts_once_one_worker_has_finished_its_jobs() {
 #[test]
 fn small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job() {
     crate::seeded_bugs::plant_for_test();
-    let mut rig = Rig::new(&[("a", 2, "gpu=0,1"), ("b", 1, "")]);
-    let first = rig.submit("q", sized(1, "gpu=1"));
-    rig.submit("q", sized(1, "gpu=2"));
+    let mut rig = with_workers(&[("a", 2, "gpu=0,1"), ("b", 1, "")]);
+    let first = submit(&mut rig, "q", sized(1, "gpu=1"));
+    submit(&mut rig, "q", sized(1, "gpu=2"));
     assert_eq!(rig.start(), [first]);
     for _ in 0..2 {
-        let plain = rig.submit("q", Options::default());
+        let plain = submit(&mut rig, "q", Options::default());
         assert_eq!(rig.start(), [plain]);
-        rig.finish(plain);
+        finish(&mut rig, plain);
     }
-    rig.submit("other", sized(1, "gpu=1"));
-    assert_eq!(rig.start(), []);
+    submit(&mut rig, "other", sized(1, "gpu=1"));
+    assert_eq!(rig.start(), NONE);
 }
 
 #[test]
 fn turn_of_a_job_behind_a_reservation_does_not_starve_other_workers_jobs() {
     // The rivals of the payloads are a group of their queue, and then another queue.
     for (rival_queue, group) in [("q", GroupName::new("g").ok()), ("other", None)] {
-        let mut rig = Rig::new(&[("a", 2, "")]);
-        rig.apply(Command::RegisterWorker(Registration {
-            worker: name("payloads"),
-            incarnation: Incarnation(9),
-            slots: 1,
-            serves: Serves::Payloads(["other", "q"].map(|it| QueueName::new(it).unwrap()).into()),
-            tags: Tags::default(),
-            gave_up: None,
-        }));
-        rig.submit("q", Options::default());
+        let mut rig = with_workers(&[("a", 2, "")]);
+        let serves = Serves::Payloads(["other", "q"].map(queue).into());
+        rig.register(registration("payloads", 9, 1, serves));
+        submit(&mut rig, "q", Options::default());
         rig.start();
         let mut payloads = |queue, options: Options| {
-            let job =
-                |_| NewJob { body: Body::Payload("x".into()), ..rig.job(queue, options.clone()) };
-            let jobs = [(); 4].map(job);
-            rig.apply(Command::SubmitJob(jobs.to_vec()));
-            jobs.map(|job| job.id)
+            let numbers = [0, 1, 2, 3].map(|offset| next_number(&rig) + offset);
+            let job = |number| NewJob {
+                body: Body::Payload("x".into()),
+                ..new_job(number, queue, options.clone())
+            };
+            rig.apply(Command::SubmitJob(numbers.map(job).into()));
+            numbers
         };
         let own = payloads("q", Options::default());
         let rivals = payloads(rival_queue, Options { group, ..Options::default() });
-        rig.submit("q", sized(2, ""));
-        rig.submit("q", Options::default());
-        for job in own.into_iter().zip(rivals).flat_map(<[JobId; 2]>::from) {
+        submit(&mut rig, "q", sized(2, ""));
+        submit(&mut rig, "q", Options::default());
+        for job in own.into_iter().zip(rivals).flat_map(<[u64; 2]>::from) {
             assert_eq!(rig.start(), [job], "{rival_queue}");
-            rig.finish(job);
+            finish(&mut rig, job);
         }
     }
 }
@@ -270,106 +229,103 @@ fn turn_of_a_job_behind_a_reservation_does_not_starve_other_workers_jobs() {
 #[test]
 fn reservation_leaves_the_rest_to_other_jobs_and_is_explained() {
     crate::seeded_bugs::plant_for_test();
-    let mut rig = Rig::new(&[("a", 4, "gpu=0,1")]);
-    let first = rig.submit("q", sized(1, "gpu=1"));
-    let large = rig.submit("q", sized(2, "gpu=2"));
-    let small = rig.submit("q", sized(1, "gpu=1"));
-    let [plain, late] = [(); 2].map(|()| rig.submit("q", Options::default()));
+    let mut rig = with_workers(&[("a", 4, "gpu=0,1")]);
+    let first = submit(&mut rig, "q", sized(1, "gpu=1"));
+    let large = submit(&mut rig, "q", sized(2, "gpu=2"));
+    let small = submit(&mut rig, "q", sized(1, "gpu=1"));
+    let [plain, late] = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
     assert_eq!(rig.start(), [first, plain]);
-    assert!(rig.why(large).contains("has_reservation: Worker a is reserved for it"));
+    assert!(why(&rig, large).contains("has_reservation: Worker a is reserved for it"));
     for job in [small, late] {
-        let why = rig.why(job);
+        let why = why(&rig, job);
         assert!(
-            why.contains(&format!("worker_reserved: Worker a is reserved for job {large}")),
+            why.contains(&format!("worker_reserved: Worker a is reserved for job {}", id(large))),
             "{why}"
         );
         assert!(!why.contains("Next"), "{why}");
     }
-    let new = rig.job("idle", Options::default());
+    let new = new_job(next_number(&rig), "idle", Options::default());
     assert_eq!(place(&rig.machine, &|_, _| true, &Proposed::default(), &[new]), None);
-    let urgent = rig.submit("q", Options { priority: 9, ..Options::default() });
+    let urgent = submit(&mut rig, "q", Options { priority: 9, ..Options::default() });
     assert_eq!(rig.start(), [urgent]);
-    rig.apply(Command::CancelJob(vec![large]));
+    rig.cancel(large);
     assert_eq!(rig.start(), [small]);
 }
 
 #[test]
 fn worker_is_not_reserved_while_its_job_waits_for_another() {
-    let mut rig = Rig::new(&[("a", 2, "")]);
-    let parent = rig.submit("q", Options::default());
+    let mut rig = with_workers(&[("a", 2, "")]);
+    let parent = submit(&mut rig, "q", Options::default());
     rig.start();
-    rig.submit("q", sized(2, ""));
-    let child = rig.submit("q", Options::default());
-    assert_eq!(rig.start(), []);
-    let fence = rig.machine.job(parent).unwrap().fence().unwrap();
-    rig.apply(Command::NoteAttempt(AttemptNote::new(parent, fence, Note::Awaits(child))));
+    submit(&mut rig, "q", sized(2, ""));
+    let child = submit(&mut rig, "q", Options::default());
+    assert_eq!(rig.start(), NONE);
+    note_awaits(&mut rig, parent, child);
     assert_eq!(rig.start(), [child]);
 }
 
 #[test]
 fn job_that_fits_beside_a_waiting_job_reserves_its_worker() {
-    let mut rig = Rig::new(&[("a", 4, "")]);
-    let [parent, other] = [(); 2].map(|()| rig.submit("q", Options::default()));
+    let mut rig = with_workers(&[("a", 4, "")]);
+    let [parent, other] = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
     rig.start();
-    let child = rig.submit("q", sized(3, ""));
-    let fence = rig.machine.job(parent).unwrap().fence().unwrap();
-    rig.apply(Command::NoteAttempt(AttemptNote::new(parent, fence, Note::Awaits(child))));
-    rig.submit("q", Options::default());
-    assert_eq!(rig.start(), []);
-    rig.finish(other);
+    let child = submit(&mut rig, "q", sized(3, ""));
+    note_awaits(&mut rig, parent, child);
+    submit(&mut rig, "q", Options::default());
+    assert_eq!(rig.start(), NONE);
+    finish(&mut rig, other);
     assert_eq!(rig.start(), [child]);
 }
 
 #[test]
 fn jobs_that_wait_for_a_device_leave_the_slots_to_a_wide_job() {
-    let mut rig = Rig::new(&[("a", 5, "gpu=0, mem=8GiB")]);
-    rig.submit("q", sized(1, "gpu=1"));
-    let plain = rig.submit("q", Options::default());
+    let mut rig = with_workers(&[("a", 5, "gpu=0, mem=8GiB")]);
+    submit(&mut rig, "q", sized(1, "gpu=1"));
+    let plain = submit(&mut rig, "q", Options::default());
     rig.start();
-    (1..=4).for_each(|gib| _ = rig.submit("q", sized(1, &format!("gpu=1 mem={gib}GiB"))));
-    let wide = rig.submit("q", sized(3, ""));
-    rig.submit("q", Options::default());
-    assert_eq!(rig.start(), []);
-    rig.finish(plain);
+    (1..=4).for_each(|gib| _ = submit(&mut rig, "q", sized(1, &format!("gpu=1 mem={gib}GiB"))));
+    let wide = submit(&mut rig, "q", sized(3, ""));
+    submit(&mut rig, "q", Options::default());
+    assert_eq!(rig.start(), NONE);
+    finish(&mut rig, plain);
     assert_eq!(rig.start(), [wide]);
 }
 
 #[test]
 fn job_that_fits_nowhere_reserves_nothing_and_says_why() {
-    let mut rig = Rig::new(&[("a", 4, "gpu=0,1"), ("b", 2, "mem=8GiB")]);
+    let mut rig = with_workers(&[("a", 4, "gpu=0,1"), ("b", 2, "mem=8GiB")]);
     for (slots, needs, expected) in [
         (1, "gpus=1", "none declares the resource `gpus` (only gpu, mem)"),
         (1, "mem=9GiB", "the largest has mem=8GiB"),
         (5, "", "5 slots: the largest has 4"),
         (1, "gpu=1 mem=1GiB", "none has all of it"),
     ] {
-        let job = rig.submit("q", sized(slots, needs));
-        assert!(rig.why(job).contains(expected), "{}", rig.why(job));
+        let job = submit(&mut rig, "q", sized(slots, needs));
+        assert!(why(&rig, job).contains(expected), "{}", why(&rig, job));
     }
-    let plain = [(); 6].map(|()| rig.submit("q", Options::default()));
+    let plain = [(); 6].map(|()| submit(&mut rig, "q", Options::default()));
     assert_eq!(rig.start(), plain);
 }
 
 #[test]
 fn jobs_of_other_sizes_make_the_count_ahead_a_lower_bound() {
-    let mut rig = Rig::new(&[]);
-    let [_, second, _, last] = [2, 2, 3, 2].map(|slots| rig.submit("q", sized(slots, "")));
-    assert!(rig.why(second).contains("ahead: 1, higher: 0, is_more: false"));
-    assert!(rig.why(last).contains("ahead: 2, higher: 0, is_more: true"));
+    let mut rig = with_workers(&[]);
+    let [_, second, _, last] = [2, 2, 3, 2].map(|slots| submit(&mut rig, "q", sized(slots, "")));
+    assert!(why(&rig, second).contains("ahead: 1, higher: 0, is_more: false"));
+    assert!(why(&rig, last).contains("ahead: 2, higher: 0, is_more: true"));
 }
 
 #[test]
 fn jobs_that_do_not_fit_cost_the_scheduler_nothing_each() {
     let steps = [10, 10_000].map(|count| {
-        let mut rig = Rig::new(&[("a", 4, "gpu=0,")]);
-        rig.is_checked = false;
-        (0..count).for_each(|n| _ = rig.submit("q", sized(1, ["gpu=1", "gpu=2"][n % 2])));
+        let mut rig = with_workers(&[("a", 4, "gpu=0,")]).unchecked();
+        (0..count).for_each(|n| _ = submit(&mut rig, "q", sized(1, ["gpu=1", "gpu=2"][n % 2])));
         assert_eq!(rig.start().len(), 1);
-        let plain = rig.submit("q", Options::default());
+        let plain = submit(&mut rig, "q", Options::default());
         let before = step_counter::total();
         let pairs = schedule(&rig.machine, &|_, _| true, &Proposed::default(), 256);
         let steps = step_counter::total() - before;
-        assert_eq!(pairs.iter().map(|pair| pair.job).collect::<Vec<_>>(), [plain]);
+        assert_eq!(pairs.iter().map(|pair| pair.job).collect::<Vec<_>>(), [id(plain)]);
         steps
     });
     assert_eq!(steps[0], steps[1]);
@@ -377,30 +333,26 @@ fn jobs_that_do_not_fit_cost_the_scheduler_nothing_each() {
 
 #[test]
 fn different_sizes_are_limited_while_their_jobs_are_unfinished() {
-    let mut rig = Rig::new(&[]);
-    rig.is_checked = false;
+    let mut rig = with_workers(&[]).unchecked();
     let jobs: Vec<_> =
-        (1..=SIZES_MAX).map(|n| rig.submit("q", sized(1, &format!("x={n}")))).collect();
-    rig.submit("other", sized(1, "x=1"));
-    let excess = rig.job("q", sized(2, ""));
-    let Outcome::Submitted(outcomes) = rig.apply(Command::SubmitJob(vec![excess])) else {
-        panic!()
-    };
-    assert!(matches!(&outcomes[0], SubmitOutcome::Invalid(why) if why.contains("256 different")));
-    rig.apply(Command::CancelJob(vec![jobs[7]]));
-    rig.submit("q", sized(2, ""));
+        (1..=SIZES_MAX).map(|n| submit(&mut rig, "q", sized(1, &format!("x={n}")))).collect();
+    submit(&mut rig, "other", sized(1, "x=1"));
+    let outcome = rig.submit(new_job(next_number(&rig), "q", sized(2, "")));
+    assert!(matches!(outcome, SubmitOutcome::Invalid(why) if why.contains("256 different")));
+    rig.cancel(jobs[7]);
+    submit(&mut rig, "q", sized(2, ""));
 }
 
 #[test]
 fn usage_is_recorded_once_for_each_attempt() {
-    let mut rig = Rig::new(&[("a", 1, "")]);
-    let job = rig.submit("q", Options { retries: 20, backoff_ms: 0, ..Options::default() });
+    let mut rig = with_workers(&[("a", 1, "")]);
+    let job = submit(&mut rig, "q", Options { retries: 20, backoff_ms: 0, ..Options::default() });
     let usage = |ms| Usage { cpu_ms: Some(ms), ..Usage::default() };
     for attempt in 1..=12 {
         assert_eq!(rig.start(), [job]);
-        rig.report(job, attempt == 12, usage(attempt));
-        rig.report(job, attempt == 12, usage(99));
+        report(&mut rig, job, attempt == 12, usage(attempt));
+        report(&mut rig, job, attempt == 12, usage(99));
     }
-    let attempts = rig.machine.job_usage(rig.machine.job(job).unwrap()).attempts;
+    let attempts = rig.machine.job_usage(rig.job(job)).attempts;
     assert!(attempts.iter().map(|it| it.usage).eq((4..=12).map(usage)));
 }

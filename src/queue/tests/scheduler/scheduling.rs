@@ -4,14 +4,18 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use crate::jobs::command::{Command, Pair};
+use crate::jobs::command::{Command, Outcome, Pair, Stamped};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, Status};
 use crate::queue::index::workers::{Load, WorkerState};
 use crate::queue::machine::Machine;
+use crate::queue::query::list::Filter;
 use crate::queue::scheduler::{Proposed, schedule};
+use crate::queue::tests::builders::{
+    command, id, number, pair, payload, queue, registration, update,
+};
 use crate::queue::tests::properties::{Op, ops, run};
-use crate::queue::tests::support::{Rig, id, pair, payload, queue, registration, update};
+use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 
 fn everyone(_: &WorkerId, _: Incarnation) -> bool {
@@ -23,8 +27,7 @@ fn chosen(rig: &Rig, proposed: &Proposed, max: usize) -> Vec<(u64, String)> {
 }
 
 fn told(pairs: &[Pair]) -> Vec<(u64, String)> {
-    let number = |pair: &Pair| (1..1_000).find(|number| id(*number) == pair.job).unwrap();
-    pairs.iter().map(|pair| (number(pair), pair.worker.to_string())).collect()
+    pairs.iter().map(|pair| (number(pair.job), pair.worker.to_string())).collect()
 }
 
 fn words(expected: &[(u64, &str)]) -> Vec<(u64, String)> {
@@ -189,7 +192,7 @@ fn schedule_of_a_new_start_owes_nothing_to_proposals_for_the_old() {
 #[test]
 fn schedule_never_fills_more_than_one_entry_holds() {
     let mut rig = Rig::new();
-    rig.apply(Command::SubmitJob((1..=5_000).map(crate::queue::tests::support::command).collect()));
+    rig.apply(Command::SubmitJob((1..=5_000).map(command).collect()));
     rig.register_commands("a", 4_096);
     rig.register_commands("b", 4_096);
     assert_eq!(schedule(&rig.machine, &everyone, &Proposed::default(), usize::MAX).len(), 4_096);
@@ -211,11 +214,7 @@ fn oracle(
     };
     let spoken_for: Vec<JobId> = proposed.iter().flatten().map(|pair| pair.job).collect();
     proposed.iter().flatten().for_each(|pair| take(&mut taken, pair));
-    let filter = crate::queue::query::list::Filter {
-        status: Some(Status::Pending),
-        limit: usize::MAX,
-        ..Default::default()
-    };
+    let filter = Filter { status: Some(Status::Pending), limit: usize::MAX, ..Default::default() };
     let views = machine.list(&filter).0;
     let mut jobs: Vec<_> = views.iter().map(|view| machine.job(view.id).unwrap()).collect();
     jobs.retain(|job| !spoken_for.contains(&job.id));
@@ -291,12 +290,12 @@ proptest! {
         // Every chosen pair is valid if applied immediately.
         let all: Vec<Pair> = sets.concat();
         let count = all.len();
-        let stamped = crate::jobs::command::Stamped {
+        let stamped = Stamped {
             now: machine.now(),
             command: Command::AssignJob(all),
         };
         let applied = machine.apply(machine.applied_index().next(), &stamped);
-        prop_assert_eq!(applied.outcome, crate::jobs::command::Outcome::Assigned(count));
+        prop_assert_eq!(applied.outcome, Outcome::Assigned(count));
     }
 }
 

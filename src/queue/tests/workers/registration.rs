@@ -3,7 +3,8 @@
 use crate::jobs::command::{Event, Limits, RegisterOutcome, Registration};
 use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::queue::index::workers::WorkerState;
-use crate::queue::tests::support::{Rig, id, pair, queue, registration, update, worker};
+use crate::queue::tests::builders::{id, pair, queue, registration, update, worker};
+use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, Incarnation, Millis};
 
 fn commands(name: &str, start: u64) -> Registration {
@@ -65,7 +66,7 @@ fn register_for_payloads_under_the_name_of_a_node_is_refused() {
     let serves = Serves::Payloads(vec![queue("mail")]);
     let stranger = |name, start| Registration { serves: serves.clone(), ..commands(name, start) };
     assert_eq!(rig.register(stranger("node-2", 2)), RegisterOutcome::Invalid);
-    assert_eq!(rig.machine.job(id(1)).unwrap().status, Status::Running);
+    assert_eq!(rig.status(1), Status::Running);
     for other in ["node-02", "node-x", "node-"] {
         assert_eq!(rig.register(stranger(other, 1)), RegisterOutcome::Registered, "{other}");
     }
@@ -105,7 +106,7 @@ fn register_new_start_when_attempts_are_used_up_fails_the_job() {
     rig.register(commands("node-3", 2));
     rig.assign_one(1, "node-3", 2);
     rig.register(commands("node-3", 3));
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!(view.status, Status::Failed);
     assert_eq!(view.error.unwrap(), "worker node-3 was restarted; 2 of 2 attempts used");
     assert_eq!(rig.events.len(), 2);
@@ -219,7 +220,7 @@ fn lose_other_start_or_gone_worker_changes_nothing() {
     rig.register(commands("w", 2));
     rig.assign_one(1, "w", 2);
     assert_eq!((rig.lose("w", 1), rig.lose("w", 3), rig.lose("x", 2)), (0, 0, 0));
-    assert_eq!(rig.machine.job(id(1)).unwrap().status, Status::Running);
+    assert_eq!(rig.status(1), Status::Running);
     assert_eq!((rig.lose("w", 2), rig.lose("w", 2)), (1, 0));
     assert_eq!(rig.machine.job(id(1)).unwrap().attempt, 2);
 }
@@ -233,7 +234,7 @@ fn lose_three_times_fails_the_job_with_the_reason() {
         rig.assign_one(1, "node-3", start);
         rig.lose("node-3", start);
     }
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     assert_eq!((view.status, view.attempt), (Status::Failed, 3));
     assert_eq!(view.error.unwrap(), "worker node-3 was lost; 3 of 3 attempts used");
     assert_eq!(view.exit_code, None);
@@ -260,7 +261,7 @@ fn release_gives_back_what_is_held_under_that_token_only() {
     assert_eq!(rig.release("w", 1, &[(1, one), (1, one)], false), 1, "once is enough");
     let job = rig.machine.job(id(1)).unwrap();
     assert_eq!((job.status, job.attempt), (Status::Pending, 1));
-    let view = rig.machine.view(id(1)).unwrap();
+    let view = rig.view(1);
     let past: Vec<_> =
         view.past.iter().map(|it| (it.attempt, it.fence, it.error.as_str())).collect();
     assert_eq!(past, [(1, one, "given back")], "it may have begun");

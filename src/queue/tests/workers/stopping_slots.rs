@@ -4,10 +4,9 @@ use crate::jobs::command::Command;
 use crate::jobs::job::Serves;
 use crate::jobs::reason::Reason;
 use crate::queue::scheduler::{Proposed, place};
-use crate::queue::tests::formats::level::raise;
-use crate::queue::tests::properties::{records, restored};
-use crate::queue::tests::scheduler::groups::{NONE, rig};
-use crate::queue::tests::support::{Rig, command, id, pair, registration};
+use crate::queue::tests::builders::{command, id, pair, registration};
+use crate::queue::tests::rig::{NONE, Rig};
+use crate::queue::tests::scheduler::groups::rig;
 use crate::replica::reads::from_image::answer;
 use crate::types::Level;
 use crate::wire::message::{Reply, Request};
@@ -18,8 +17,8 @@ fn stopping(slots: u32, level: Level) -> Rig {
     rig.submit_commands([1]);
     assert_eq!(rig.start(), [1]);
     rig.cancel(1);
-    raise(&mut rig, level);
-    rig.machine = restored(&records(&rig.machine));
+    rig.raise(level);
+    rig.restore();
     rig
 }
 

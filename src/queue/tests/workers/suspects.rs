@@ -1,28 +1,25 @@
 //! The isolation of jobs whose worker has died twice.
 
-use crate::jobs::command::{Command, Limits, Registration, Stamped};
+use crate::jobs::command::{Command, Limits, Registration};
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::job::{NewJob, Serves, Status};
-use crate::jobs::options::{Options, Tags};
+use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
 use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::tests::formats::level::raise;
-use crate::queue::tests::properties::{records, restored};
-use crate::queue::tests::scheduler::groups::{NONE, member, with};
-use crate::queue::tests::support::{Rig, id, pair, queue, registration, worker};
+use crate::queue::tests::builders::{id, pair, queue, registration, tags, worker};
+use crate::queue::tests::rig::{NONE, Rig};
+use crate::queue::tests::scheduler::groups::{member, set_rule, submit_to, with};
 use crate::replica::leader::crash_attribution::{deaths_of, spared};
-use crate::types::{Incarnation, Level, Millis, Tag};
+use crate::types::{Incarnation, Level};
 
 /// Creates a rig with the worker `w`, which has the tag `t`.
 fn rig(level: Level, slots: u32) -> Rig {
-    let mut rig = Rig::new();
-    raise(&mut rig, level);
-    rig.register(Registration { tags: tag("t"), ..registration("w", 1, slots, Serves::Commands) });
+    let mut rig = Rig::at(level);
+    rig.register(Registration {
+        tags: tags(&["t"]),
+        ..registration("w", 1, slots, Serves::Commands)
+    });
     rig
-}
-
-fn tag(name: &str) -> Tags {
-    Tags::new([Tag::new(name).unwrap()])
 }
 
 /// Restarts `w` after a crash, with the entries that a leader would propose.
@@ -42,7 +39,7 @@ fn crash_twice(rig: &mut Rig, jobs: impl IntoIterator<Item = NewJob>) {
         rig.start();
         crash(rig);
     }
-    rig.machine = restored(&records(&rig.machine));
+    rig.restore();
 }
 
 fn plain(number: u64) -> NewJob {
@@ -56,14 +53,14 @@ fn assert_fails_alone(rig: &mut Rig, culprit: u64, last: u64) -> u32 {
         if started.contains(&culprit) {
             crash(rig);
             crashes += 1;
-            rig.machine = restored(&records(&rig.machine));
+            rig.restore();
         } else {
             started.iter().for_each(|number| rig.finish(*number, true));
         }
     }
     for number in 1..=last {
         let expected = if number == culprit { Status::Failed } else { Status::Completed };
-        assert_eq!(rig.machine.job(id(number)).unwrap().status, expected, "job {number}");
+        assert_eq!(rig.status(number), expected, "job {number}");
     }
     crashes
 }
@@ -113,8 +110,7 @@ fn crash_is_not_an_interruption() {
     let options = Options { interruptions: Some(0), ..Options::default() };
     rig.submit(NewJob { options: Some(options.into()), ..plain(2) });
     assert_eq!(rig.start().len(), 2);
-    let now = Millis(rig.machine.now().0 + 60_000);
-    rig.machine.apply(rig.machine.applied_index().next(), &Stamped { now, command: Command::Tick });
+    rig.pass(60_000);
     crash(&mut rig);
     assert_fails_alone(&mut rig, 1, 2);
 }
@@ -132,7 +128,7 @@ fn other_jobs_pass_a_waiting_suspect() {
         let mut rig = rig(Level::RESILIENCE, 3);
         crash_twice(&mut rig, (1..=3).map(|number| member(number, "q", group)));
         assert_eq!(rig.start(), [1]);
-        rig.submit_to(11, &[group; 5]);
+        submit_to(&mut rig, 11, &[group; 5]);
         assert_eq!(rig.start(), [11, 12]);
         assert!(rig.reason(2, "crash_suspect").contains("w is already running one"));
         rig.finish(11, true);
@@ -145,7 +141,7 @@ fn other_jobs_pass_a_waiting_suspect() {
 #[test]
 fn ordered_group_waits_for_its_suspect() {
     let mut rig = rig(Level::RESILIENCE, 4);
-    rig.set_rule(GroupRuleChange::OrderedLimit(4));
+    set_rule(&mut rig, GroupRuleChange::OrderedLimit(4));
     crash_twice(&mut rig, [member(1, "q", "a"), member(2, "q", "b"), member(3, "q", "b")]);
     assert_eq!(rig.start(), [1]);
     rig.finish(1, true);
@@ -172,7 +168,7 @@ fn second_suspect_is_not_assigned() {
     let mut rig = rig(Level::RESILIENCE, 4);
     crash_twice(&mut rig, (1..=3).map(plain));
     assert_eq!(rig.assign(vec![pair(1, "w", 3), pair(2, "w", 3)]), 1);
-    rig.machine = restored(&records(&rig.machine));
+    rig.restore();
     assert_eq!(rig.assign(vec![pair(3, "w", 3)]), 0);
     assert_eq!(rig.start(), NONE);
 }
@@ -183,7 +179,7 @@ fn busy_queue_does_not_lose_the_turn_of_its_suspect() {
     let others = (1..=5).map(|number| member(number, "other", ""));
     crash_twice(&mut rig, others.chain([plain(6)]));
     let mut suspect = rig.start()[0];
-    rig.submit_to(101, &[""; 40]);
+    submit_to(&mut rig, 101, &[""; 40]);
     let mut ordinary = rig.start();
     let mut order = vec![suspect];
     for _ in 0..2 {
@@ -199,8 +195,9 @@ fn busy_queue_does_not_lose_the_turn_of_its_suspect() {
 #[test]
 fn suspects_are_isolated_in_a_queue_with_many_tags() {
     let mut rig = rig(Level::RESILIENCE, 8);
-    let tagged =
-        |number, name: &str| with(number, "", Options { tags: tag(name), ..Options::default() });
+    let tagged = |number, name: &str| {
+        with(number, "", Options { tags: tags(&[name]), ..Options::default() })
+    };
     let unserved = (100..140).map(|number| tagged(number, &format!("host{number}")));
     crash_twice(&mut rig, unserved.chain([plain(1), tagged(2, "t"), tagged(3, "t"), plain(4)]));
     rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Pause));

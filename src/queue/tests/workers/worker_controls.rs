@@ -1,12 +1,11 @@
 //! Worker controls, progress reports, and the exit code that requests a later retry.
 
-use crate::jobs::command::{Command, Outcome, Pair, Registration, UpdateOutcome, WorkerOutcome};
+use crate::jobs::command::{Command, Outcome, Registration, UpdateOutcome, WorkerOutcome};
 use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, Progress, ProgressReport};
 use crate::jobs::job::{EXIT_TRY_LATER, NewJob, Serves, Status, Verdict};
 use crate::jobs::options::{Options, RETRIES_MAX};
-use crate::queue::scheduler::{Proposed, schedule};
-use crate::queue::snapshot::restore::Restore;
-use crate::queue::tests::support::{Rig, command, id, registration, update, worker};
+use crate::queue::tests::builders::{command, id, registration, update, worker};
+use crate::queue::tests::rig::{Rig, restored};
 use crate::types::{Fence, Incarnation, Millis};
 
 fn decide(rig: &mut Rig, name: &str, intake: Intake) -> WorkerOutcome {
@@ -25,16 +24,12 @@ fn say(rig: &mut Rig, number: u64, fence: Fence, percent: u8, note: &str) -> Upd
     outcome
 }
 
-fn scheduled(rig: &Rig) -> Vec<Pair> {
-    schedule(&rig.machine, &|_, _| true, &Proposed::default(), 100)
-}
-
 fn intake(rig: &Rig, name: &str) -> Intake {
     rig.machine.worker(&worker(name)).unwrap().intake
 }
 
 fn progress(rig: &Rig, number: u64) -> Option<Progress> {
-    rig.machine.view(id(number)).unwrap().progress
+    rig.view(number).progress
 }
 
 fn start(rig: &mut Rig, start: u64, gave_up: Option<u64>) {
@@ -48,15 +43,15 @@ fn worker_kept_quiet_is_given_nothing_and_keeps_what_it_has() {
     rig.register_commands("w", 2);
     rig.submit_commands(1..=2);
     let fence = rig.assign_one(1, "w", 1);
-    let pairs = scheduled(&rig);
+    let pairs = rig.schedule();
     assert_eq!(pairs.len(), 1);
     assert_eq!(decide(&mut rig, "w", Intake::Quiet), WorkerOutcome::Changed { running: 1 });
-    assert!(scheduled(&rig).is_empty());
+    assert!(rig.schedule().is_empty());
     // The leader chose these pairs before it applied the change.
     assert_eq!(rig.assign(pairs), 0);
     assert_eq!(rig.report(update(1, fence, true)), UpdateOutcome::Applied);
     assert_eq!(decide(&mut rig, "w", Intake::Open), WorkerOutcome::Changed { running: 0 });
-    assert_eq!(scheduled(&rig).len(), 1);
+    assert_eq!(rig.schedule().len(), 1);
     rig.assign_one(2, "w", 1);
 }
 
@@ -155,9 +150,7 @@ fn progress_with_and_without_a_note_is_in_the_image() {
         let fence = rig.assign_one(1, "w", 1);
         say(&mut rig, 1, fence, 40, note);
         decide(&mut rig, "w", Intake::Quiet);
-        let mut restore = Restore::new();
-        rig.machine.records().for_each(|record| restore.push(&record).unwrap());
-        assert!(restore.finish().unwrap() == rig.machine, "{note:?}");
+        assert!(restored(&rig.machine) == rig.machine, "{note:?}");
     }
 }
 
@@ -191,7 +184,7 @@ fn retry_later_exit_code_uses_no_attempt() {
     let fence = rig.assign_one(1, "w", 6);
     assert_eq!(rig.machine.job(id(1)).unwrap().attempt, 6);
     rig.apply(later(fence, 74));
-    assert_eq!(rig.machine.job(id(1)).unwrap().status, Status::Failed, "another code has failed");
+    assert_eq!(rig.status(1), Status::Failed, "another code has failed");
     rig.apply(Command::RetryJob(vec![id(1)]));
     assert_eq!(rig.machine.job(id(1)).unwrap().attempts_used(), 1);
 }
@@ -218,5 +211,5 @@ fn retry_later_backs_off_and_is_bounded() {
     );
     let fence = rig.assign_one(1, "w", 1);
     rig.apply(later(fence, EXIT_TRY_LATER));
-    assert_eq!(rig.machine.job(id(1)).unwrap().status, Status::Failed);
+    assert_eq!(rig.status(1), Status::Failed);
 }

@@ -1,0 +1,120 @@
+//! Log time and wall time, and what a step of the wall clocks changes.
+
+use crate::jobs::clock_change::ClockChange;
+use crate::jobs::command::{Command, Limits};
+use crate::jobs::job::Status;
+use crate::jobs::options::Options;
+use crate::jobs::queue_rules::{QueueChange, Retain};
+use crate::queue::job::Job;
+use crate::queue::tests::builders::{command_with, id};
+use crate::queue::tests::rig::Rig;
+use crate::types::{Level, Millis, QueueName};
+
+const HOUR: u64 = 3_600_000;
+const YEAR: u64 = 365 * 24 * HOUR;
+const START: u64 = 50 * YEAR;
+
+fn set_offset(rig: &mut Rig, offset_ms: i64) {
+    rig.apply(Command::ChangeClock(ClockChange::Offset(offset_ms)));
+}
+
+fn with_job(options: Options) -> Rig {
+    let mut rig = Rig { now: START, step_ms: 0, ..Rig::restoring(Level::RESILIENCE) };
+    rig.apply(Command::SetLimits(Limits { finished_age_ms_max: HOUR, ..Limits::default() }));
+    rig.submit(command_with(1, options));
+    rig
+}
+
+fn with_finished_job() -> Rig {
+    let mut rig = with_job(Options::default());
+    rig.cancel(1);
+    rig
+}
+
+/// Checks that the job has the property after exactly this time, and not before.
+#[track_caller]
+fn takes(rig: &mut Rig, ms: u64, property: fn(Option<&Job>) -> bool) {
+    for (after_ms, expected) in [(ms - 1, false), (1, true)] {
+        rig.pass(after_ms);
+        assert_eq!(property(rig.machine.job(id(1)).map(|job| &**job)), expected);
+    }
+}
+
+fn is_ready(job: Option<&Job>) -> bool {
+    job.is_some_and(|job| job.status == Status::Pending && !job.is_held())
+}
+
+fn has_failed(job: Option<&Job>) -> bool {
+    job.is_some_and(|job| job.status == Status::Failed)
+}
+
+#[test]
+fn delay_and_ttl_keep_their_length() {
+    for offset_ms in [YEAR.cast_signed(), -YEAR.cast_signed()] {
+        let options = Options { delay_ms: Some(HOUR), ttl_ms: Some(5000), ..Options::default() };
+        let mut rig = with_job(options);
+        set_offset(&mut rig, offset_ms);
+        let shown = rig.view(1).held_ms;
+        assert_eq!(shown, Some(Millis((START + HOUR).strict_add_signed(offset_ms))));
+        takes(&mut rig, HOUR, is_ready);
+        takes(&mut rig, 5000, has_failed);
+    }
+}
+
+#[test]
+fn date_follows_the_wall_clock_and_starts_the_ttl() {
+    for (offset_ms, wait_ms) in [(HOUR.cast_signed(), HOUR), (-HOUR.cast_signed(), 3 * HOUR)] {
+        let at_ms = Some(Millis(START + 2 * HOUR));
+        let mut rig = with_job(Options { at_ms, ttl_ms: Some(5000), ..Options::default() });
+        set_offset(&mut rig, offset_ms);
+        assert_eq!(rig.view(1).held_ms, at_ms);
+        assert_eq!(rig.machine.next_wake_ms(), Some(Millis(START + wait_ms)));
+        takes(&mut rig, wait_ms, is_ready);
+        takes(&mut rig, 5000, has_failed);
+    }
+}
+
+#[test]
+fn entry_that_sets_the_time_back_releases_no_date() {
+    let mut rig = with_job(Options { at_ms: Some(Millis(START + HOUR)), ..Options::default() });
+    let back = ClockChange::Offset(-YEAR.cast_signed());
+    rig.apply_after(YEAR, Command::ChangeClock(back));
+    takes(&mut rig, HOUR, is_ready);
+}
+
+#[test]
+fn step_forward_and_back_purges_nothing() {
+    let mut rig = with_finished_job();
+    set_offset(&mut rig, YEAR.cast_signed());
+    rig.pass(1000);
+    set_offset(&mut rig, 0);
+    takes(&mut rig, HOUR - 999, |job| job.is_none());
+}
+
+#[test]
+fn job_that_finished_while_time_was_ahead_is_not_kept_for_longer() {
+    let mut rig = with_job(Options::default());
+    set_offset(&mut rig, YEAR.cast_signed());
+    rig.cancel(1);
+    set_offset(&mut rig, 0);
+    takes(&mut rig, HOUR + 1, |job| job.is_none());
+}
+
+#[test]
+fn boot_with_a_wrong_clock_purges_nothing_if_it_is_corrected_in_time() {
+    let mut rig = with_finished_job();
+    rig.apply_after(YEAR, Command::ChangeClock(ClockChange::KeepJobs(5000)));
+    takes(&mut rig.clone(), 5001, |job| job.is_none());
+    set_offset(&mut rig, -YEAR.cast_signed());
+    takes(&mut rig, HOUR + 1, |job| job.is_none());
+}
+
+#[test]
+fn limit_on_the_count_applies_while_ages_are_ignored() {
+    let mut rig = with_finished_job();
+    rig.apply_after(YEAR, Command::ChangeClock(ClockChange::KeepJobs(HOUR)));
+    let rule = QueueChange::Retain(Some(Retain { count: Some(0), ..Retain::default() }));
+    rig.apply(Command::ChangeQueue(QueueName::default(), rule));
+    rig.pass(1000);
+    assert!(rig.machine.job(id(1)).is_none());
+}
