@@ -18,7 +18,8 @@ fn raftq_in(args: &[&str], input: &[u8]) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
         .args(args)
         .current_dir(std::env::temp_dir())
-        .env("RAFTQ_ADDRS", free_addr())
+        // With this variable, clap would not print the help for an empty command line.
+        .envs((!args.is_empty()).then(|| ("RAFTQ_ADDRS", free_addr())))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
