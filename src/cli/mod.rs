@@ -193,7 +193,7 @@ pub enum Verb {
     Cron(CronArgs),
     /// Run a callback when all jobs of a batch have finished.
     Batch(BatchArgs),
-    /// Run a worker for payload jobs, or drain or pause a worker.
+    /// Run a worker for commands or payload jobs, or drain or pause a worker.
     Worker(WorkerArgs),
     /// List workers.
     Workers(WorkersArgs),
