@@ -115,7 +115,7 @@ impl Level {
     /// unfinished job are retained. Crons know their jobs.
     pub const RESULTS: Self = Self::ACCESS;
 
-    /// The level after that of version 0.2.0. `docs/upgrades.md` lists what it changes.
+    /// The level after that of version 0.2.0. `docs/levels.md` lists what it changes.
     pub const RESILIENCE: Self = Self(8);
 
     /// The highest level that this version supports.

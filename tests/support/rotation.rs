@@ -1,4 +1,4 @@
-//! Runs the rotation and renewal procedures of `docs/security.md` under load.
+//! Runs the rotation and renewal procedures of `docs/certificates.md` under load.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;
@@ -14,7 +14,7 @@ const SUBMITTERS: usize = 2;
 
 /// Returns the shell block that follows the marker `<!-- tested: NAME -->`.
 pub fn procedure(name: &str) -> &'static str {
-    let page = include_str!("../../docs/security.md");
+    let page = include_str!("../../docs/certificates.md");
     let (_, rest) = page.split_once(&format!("<!-- tested: {name} -->\n```sh\n")).unwrap();
     rest.split_once("```").unwrap().0
 }

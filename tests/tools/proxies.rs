@@ -52,7 +52,7 @@ fn recipe(page: &str) -> (String, String) {
 fn every_recipe_has_a_test() {
     let pages = fs::read_dir(docs()).unwrap().map(|entry| entry.unwrap().path());
     for page in pages.filter(|path| path.extension().is_some_and(|it| it == "md")) {
-        let is_tested = page.ends_with("http.md") || page.ends_with("security.md");
+        let is_tested = page.ends_with("http.md") || page.ends_with("proxies.md");
         assert_eq!(read(&page).matches("```nginx").count(), usize::from(is_tested), "{page:?}");
     }
 }
@@ -173,7 +173,7 @@ fn nginx_on_another_host() {
 }
 
 fn nginx_on_the_nodes_host() {
-    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("security.md"));
+    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("proxies.md"));
     let flags = format!("--listen 127.0.0.1:7101 --peers 1=127.0.0.1:7101 {flags}");
     let _node = start_node(&hosts, 1, &flags);
     let _nginx = start_nginx(&hosts, "queue-a", &format!("server {{ listen 8080; {config} }}"));

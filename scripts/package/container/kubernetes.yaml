@@ -1,5 +1,5 @@
 # Three voters that store the queue and two workers that run commands, for Kubernetes 1.31 or later.
-# Needs your image (in two places) and the secrets raftq-tls and raftq-worker: see docs/service.md.
+# Needs your image (in two places) and the secrets raftq-tls and raftq-worker: see docs/containers.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

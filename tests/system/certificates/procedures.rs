@@ -1,4 +1,4 @@
-//! Runs the procedures of `docs/security.md` exactly as they are written there.
+//! Runs the procedures of `docs/certificates.md` exactly as they are written there.
 
 use std::fs;
 
