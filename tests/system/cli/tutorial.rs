@@ -3,19 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 use crate::support::harness;
 use crate::support::ports::free_range;
-use crate::support::repeat::repeat;
 
 const PAGE: &str = include_str!("../../../docs/tutorial.md");
 
 /// Number of nodes that the tutorial starts.
 const NODES: u16 = 5;
-
-/// Delay of the job that the tutorial inspects before it starts.
-const DELAY: Duration = Duration::from_secs(2);
 
 /// A command and its expected output. `...` matches any text, or any lines if it is alone on a
 /// line.
@@ -111,44 +106,26 @@ fn all_fit(said: &[String], lines: &[&str]) -> bool {
     }
 }
 
-/// Runs the steps on a new cluster. Returns `Err` if the machine was too slow to inspect the
-/// delayed job before it started.
-fn follow(steps: &[Step]) -> Result<(), &'static str> {
-    let shell = Shell::new();
-    let mut submitted = None;
-    for Step { command, prints } in steps {
-        // The binary under test is already in `PATH`.
-        if command.starts_with("PATH=") {
-            continue;
-        }
-        if command.contains(&format!("--in {DELAY:?}")) {
-            submitted = Some(Instant::now());
-        } else if command.starts_with("raftq wait") {
-            submitted = None;
-        }
-        let output = shell.run(command);
-        let printed = String::from_utf8(output.stdout).unwrap();
-        let lines: Vec<&str> = printed.lines().map(str::trim_end).collect();
-        let told = String::from_utf8_lossy(&output.stderr);
-        let is_as_told = output.status.success() && all_fit(prints, &lines);
-        if !is_as_told && submitted.is_some_and(|at| at.elapsed() >= DELAY) {
-            eprintln!("$ {command}\nran too late, and prints:\n{printed}\nand says:\n{told}");
-            return Err("a step ran after the delayed job had started");
-        }
-        assert!(
-            is_as_told,
-            "$ {command}\nthe tutorial says:\n{}\nit prints:\n{printed}\nand says:\n{told}",
-            prints.join("\n")
-        );
-    }
-    Ok(())
-}
-
 #[test]
 fn tutorial_matches_actual_output() {
     let steps = steps();
     assert!(steps.len() > 18);
-    repeat("follow the tutorial", 3, || follow(&steps));
+    let shell = Shell::new();
+    for Step { command, prints } in &steps {
+        // The binary under test is already in `PATH`.
+        if command.starts_with("PATH=") {
+            continue;
+        }
+        let output = shell.run(command);
+        let printed = String::from_utf8(output.stdout).unwrap();
+        let lines: Vec<&str> = printed.lines().map(str::trim_end).collect();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && all_fit(prints, &lines),
+            "$ {command}\nthe tutorial says:\n{}\nit prints:\n{printed}\nand says:\n{stderr}",
+            prints.join("\n")
+        );
+    }
 }
 
 #[test]
