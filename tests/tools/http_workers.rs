@@ -1,4 +1,4 @@
-//! Runs the example workers of `docs/http.md`.
+//! Runs the example workers of `docs/http-workers.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,6 +23,7 @@ pub(crate) fn tests() -> Vec<Test> {
             worker_in_node_js_stops_a_job_whose_lease_expires,
         }
         [CURL, JQ] => {
+            opening_script_completes_a_job,
             worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead,
             worker_in_a_shell_reports_results_faithfully,
             worker_in_a_shell_gets_a_binary_payload,
@@ -32,7 +33,7 @@ pub(crate) fn tests() -> Vec<Test> {
     }
 }
 
-const PAGE: &str = include_str!("../../docs/http.md");
+const PAGE: &str = include_str!("../../docs/http-workers.md");
 
 /// Returns the code block that follows this text on the page.
 fn code(behind: &str) -> &'static str {
@@ -65,6 +66,7 @@ impl Drop for Running {
 struct Example {
     program: &'static str,
     extension: &'static str,
+    source: fn() -> &'static str,
     handler: &'static str,
     test_handler: &'static str,
 }
@@ -72,6 +74,7 @@ struct Example {
 const NODE: Example = Example {
     program: "node",
     extension: "mjs",
+    source: || include_str!("../examples/http_worker.mjs"),
     handler: "  return `did ${job.payload}`;\n}",
     test_handler: r#"
   return eval(`(async () => ${job.payload})()`);
@@ -91,6 +94,7 @@ async function gate(name, signal) {
 const SHELL: Example = Example {
     program: "sh",
     extension: "sh",
+    source: || code("`sh worker.sh NAME QUEUE`"),
     handler: "work='tr a-z A-Z'",
     test_handler: r#"
 curl() {
@@ -103,7 +107,7 @@ eval "$(cat)"'"#,
 
 impl Example {
     fn source(&self) -> &'static str {
-        code(&format!("`{} worker.{} NAME QUEUE`", self.program, self.extension))
+        (self.source)()
     }
 
     /// Starts the worker as it is written.
@@ -204,6 +208,15 @@ fn worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill() {
     let repeated = jobs.iter().filter(|job| job["attempt"] != 1).count();
     assert!(repeated <= 3, "{repeated} jobs ran again");
     leaves(&cluster, &mut worker, "mailer");
+}
+
+fn opening_script_completes_a_job() {
+    let cluster = Cluster::start("web script", 1, &["--slots", "0"]);
+    let script = code("This script runs one job:").replace("127.0.0.1:7101", cluster.addr(1));
+    let done = Command::new("sh").args(["-ec", &script]).output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+    let jobs = completed(&cluster);
+    assert!(jobs.len() == 1 && jobs[0]["output"] == "sent", "{jobs:?} after {done:?}");
 }
 
 fn worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead() {

@@ -52,7 +52,7 @@ fn recipe(page: &str) -> (String, String) {
 fn every_recipe_has_a_test() {
     let pages = fs::read_dir(docs()).unwrap().map(|entry| entry.unwrap().path());
     for page in pages.filter(|path| path.extension().is_some_and(|it| it == "md")) {
-        let is_tested = page.ends_with("http.md") || page.ends_with("proxies.md");
+        let is_tested = page.ends_with("nginx.md") || page.ends_with("proxies.md");
         assert_eq!(read(&page).matches("```nginx").count(), usize::from(is_tested), "{page:?}");
     }
 }
@@ -140,7 +140,7 @@ impl Client<'_> {
 }
 
 fn nginx_on_another_host() {
-    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("http.md"));
+    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("nginx.md"));
     hosts.run("queue-a", &format!("raftq cert init --all --peers {PEERS} tls"));
     let [first, _second, _third] = [1, 2, 3].map(|id| {
         let flags = flags.replace("DIR", &format!("../queue-a/tls/node-{id}"));
