@@ -1,4 +1,4 @@
-//! The programs that `docs/rust.md` shows, against a real cluster.
+//! The programs that `docs/rust*.md` show, against a real cluster.
 
 #[cfg(test)]
 mod first_task {
@@ -126,8 +126,10 @@ fn the_manual_shows_the_code_of_the_examples() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let files = ["first_task", "shop/main", "shop/tasks", "shop/web"];
     let sources = words(&files.map(|file| read(format!("tests/examples/{file}.rs"))).concat());
-    let page = read("docs/rust.md".into());
-    let blocks = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let pages =
+        ["rust", "rust-workflows", "rust-workers"].map(|page| read(format!("docs/{page}.md")));
+    let text = pages.concat();
+    let blocks = text.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let blocks: Vec<&str> = blocks.collect();
     assert!(blocks[0].lines().count() <= 10, "a first task takes at most 10 lines");
     for part in blocks.iter().flat_map(|block| block.split("\n\n")) {
