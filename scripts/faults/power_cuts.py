@@ -1,11 +1,12 @@
+#!/usr/bin/env python3
 """Power cuts on real file systems: each node on a loop mount of its own, shut down without a flush, and mounted again."""
 
 import argparse
+import ctypes
 import fcntl
 import os
 import random
 import shutil
-import signal
 import struct
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import time
 from pathlib import Path
 
 from disk_world import (
-    CANNOT_RUN, Cluster, Load, Lost, Progress, check_acked, check_all, compile_shim, die, end_on_signals, held_by, program, say, until,
+    CANNOT_RUN, HERE, Cluster, Load, Lost, Progress, check_acked, check_all, compile_shim, die, end_on_signals, held_by, program, say, until,
 )
 
 NODES = 3
@@ -25,6 +26,8 @@ CUTS_PER_CLUSTER = 10
 # FS_IOC_SHUTDOWN of linux/fs.h: the file system forgets all that is not on its disk, as a power cut makes it.
 FS_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
+
+CLONE_NEWNS = 0x20000
 
 # Sparse, so that only what is written takes room. XFS makes none below 300 MB.
 IMAGE_BYTES = {"ext4": 160 << 20, "xfs": 320 << 20}
@@ -54,7 +57,7 @@ here (no root, no loop devices, no mkfs), and says why.
 
 
 def parse():
-    parser = argparse.ArgumentParser(prog="power_cuts.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="power_cuts.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--fs", choices=sorted(MAKE), default="ext4")
     parser.add_argument("--cuts", type=int, default=5, help="cuts in all, those of former runs included (default 5)")
     parser.add_argument("--fresh", action="store_true", help="forget the figures of former runs")
@@ -77,7 +80,13 @@ def require(filesystem):
         if not shutil.which(tool):
             missing.append(tool + (f" (apt-get install {package})" if tool.startswith("mkfs") else ""))
     if missing:
-        die(CANNOT_RUN, f"power_cuts.sh: CANNOT RUN on {filesystem}: missing: {', '.join(missing)}")
+        die(CANNOT_RUN, f"power_cuts.py: CANNOT RUN on {filesystem}: missing: {', '.join(missing)}")
+
+
+def enter_mount_namespace():
+    """Keeps the mounts private where the system allows it, so that they end with the script, however it ends."""
+    if ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0:
+        subprocess.run(["mount", "--make-rprivate", "/"])
 
 
 class Disks:
@@ -152,17 +161,17 @@ class Run:
         self.options, self.progress = options, progress
         self.disks = Disks(folder, options.fs)
         data = lambda node: self.disks.mount_point(node) / "data"
-        self.cluster = Cluster(program(), NODES, folder, data, FLAGS)
+        self.cluster = Cluster(program(), NODES, folder, FLAGS, data)
         self.acked = []
         # Where each node's log stood when its disk was filled.
         self.filled = {}
         self.env = {"LD_PRELOAD": str(compile_shim("lying_sync", folder))} if options.lying_disk else {}
 
     def start(self, node):
-        self.cluster.start(node, self.env)
+        self.cluster.start_node(node, **self.env)
 
     def go(self):
-        for node in self.cluster.ids():
+        for node in self.cluster.ids:
             self.disks.make(node)
             self.start(node)
         self.cluster.wait_leader()
@@ -194,14 +203,14 @@ class Run:
 
     def cut_all(self, dice, _leader, load):
         """The power of all machines fails at once."""
-        self.disks.cut(self.cluster.ids())
+        self.disks.cut(self.cluster.ids)
         # Long enough for a node to notice, or not.
         time.sleep(dice.choice([0, 0, 0.02, 0.3]))
-        self.cluster.kill_all()
+        self.cluster.kill()
         load.stop(at_once=True)
-        for node in self.cluster.ids():
+        for node in self.cluster.ids:
             self.disks.again(node)
-        order = list(self.cluster.ids())
+        order = list(self.cluster.ids)
         dice.shuffle(order)
         for node in order:
             self.start(node)
@@ -212,39 +221,39 @@ class Run:
     def cut_one(self, dice, leader, load):
         """One machine loses its power while another one sleeps: what the two acknowledged without the sleeper
         must be on the disk of the one that was cut, for the next majority is these two."""
-        others = [node for node in self.cluster.ids() if node != leader]
+        others = [node for node in self.cluster.ids if node != leader]
         sleeper = dice.choice(others)
         awake = [node for node in others if node != sleeper]
         victim = dice.choice([leader, *awake])
-        witness = next(node for node in self.cluster.ids() if node not in (sleeper, victim))
+        witness = next(node for node in self.cluster.ids if node not in (sleeper, victim))
         # One that sleeps still finds what the system took in for it; one that is down finds nothing.
         is_down = dice.random() < 0.5
         if is_down:
             self.cluster.kill(sleeper)
         else:
-            self.cluster.signal(sleeper, signal.SIGSTOP)
+            self.cluster.nodes[sleeper].freeze()
         time.sleep(dice.uniform(0.2, 0.6))
         self.disks.cut([victim])
         time.sleep(dice.choice([0, 0, 0.02, 0.3]))
         self.cluster.kill(victim)
         acked = load.stop(at_once=True)
         # The only other one that knows sleeps now.
-        self.cluster.signal(witness, signal.SIGSTOP)
+        self.cluster.nodes[witness].freeze()
         self.disks.again(victim)
         self.start(victim)
         if is_down:
             self.start(sleeper)
         else:
-            self.cluster.signal(sleeper, signal.SIGCONT)
+            self.cluster.nodes[sleeper].thaw()
         after = self.cluster.wait_leader(nodes=[victim, sleeper])
         until(f"every acknowledged job on node {after}", lambda: not held_by(self.cluster, after, acked))
-        self.cluster.signal(witness, signal.SIGCONT)
+        self.cluster.nodes[witness].thaw()
         role = "leader" if victim == leader else "follower"
         return f"{role} {victim}, {sleeper} {'down' if is_down else 'asleep'}, leads {after}"
 
     def fill(self, dice, leader, load):
         """A disk is full: its node refuses new jobs or stops, says why, and goes on when there is room."""
-        victims = list(self.cluster.ids()) if dice.random() < 0.3 else [dice.choice(list(self.cluster.ids()))]
+        victims = list(self.cluster.ids) if dice.random() < 0.3 else [dice.choice(list(self.cluster.ids))]
         self.filled = {node: self.cluster.log_size(node) for node in victims}
         for node in victims:
             self.disks.fill(node)
@@ -285,7 +294,7 @@ class Run:
                 self.start(node)
 
     def end(self):
-        self.cluster.kill_all()
+        self.cluster.kill()
         self.disks.remove_all()
 
 
@@ -298,7 +307,7 @@ def live_one_cluster(options, progress):
     except (Lost, subprocess.CalledProcessError) as broken:
         for log in sorted(Path(folder).glob("node*.log")):
             say(f"--- {log}\n" + log.read_text(errors="replace")[-1500:])
-        die(1, f"power_cuts.sh: BROKEN at cut {progress.get('cuts') + 1}: {broken}\nDisks and logs are kept in {folder}")
+        die(1, f"power_cuts.py: BROKEN at cut {progress.get('cuts') + 1}: {broken}\nDisks and logs are kept in {folder}")
     finally:
         run.end()
     shutil.rmtree(folder)
@@ -317,16 +326,17 @@ def see_it_go_red(options):
     finally:
         run.end()
         shutil.rmtree(folder, ignore_errors=True)
-    die(1, f"power_cuts.sh: syncs did nothing, and {options.cuts} cuts lost nothing: the checks see nothing")
+    die(1, f"power_cuts.py: syncs did nothing, and {options.cuts} cuts lost nothing: the checks see nothing")
 
 
 def main():
     options = parse()
     require(options.fs)
+    enter_mount_namespace()
     end_on_signals()
     if options.lying_disk:
         return see_it_go_red(options)
-    progress = Progress(options.state or f"target/power-cuts-{options.fs}.json", options.fresh)
+    progress = Progress(options.state or HERE / f"target/power-cuts-{options.fs}.json", options.fresh)
     while progress.get("cuts") < options.cuts:
         live_one_cluster(options, progress)
     figures = progress.figures

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """Rolling upgrades: nodes of a cluster under load run a newer program, one after the other, and go back to the older."""
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ import os
 import random
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
@@ -21,11 +21,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Dict, Iterator, List, Optional, Sequence, Tuple
 
-from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, free_ports, held_by, program, say, until
-from upgrade_packages import LEVEL_MIN, ROUND_S, Packages, missing_tool
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
-# The commit of the latest release, 0.2.0.
-RELEASED = "8e84b4f"
+from cluster import free_ports
+from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, held_by, program, say, until
+from upgrade_packages import ROUND_S, Packages, missing_tool, packages_for
+
+# The commit of the latest release, 0.3.0.
+RELEASED = "4c6ec0e"
 
 NODES = 3
 ORDERS = list(itertools.permutations(range(1, NODES + 1)))
@@ -62,21 +65,20 @@ TOO_NEW = 9
 # The exit code of a client whose token is rejected.
 DENIED = 7
 
-# The exit code by which scripts/proof.sh recognizes a missing tool.
-MISSING_TOOL = 3
-
 HELP = """
 Three real nodes run the older program under load, and are replaced by the newer one, in each of the six orders, and
 then go back. Everything that was acknowledged must be there and must have ended as it should, and the digests of all
 nodes must be equal at all times. Then the newer program stays, and the level of the cluster rises; the leader is killed
 in the middle of that, at another moment in each run. In the end the older program must refuse the data directories, and
-leave them as they are.
+leave them as they are. If both programs have the same highest level, nothing can rise: --kills is ignored, and one run
+checks that the newer program works at that level.
 
 Clients and workers of both versions run throughout, with tokens if the older version has tokens. From 0.2.0 on, so do
-the Python and Node.js packages of 0.2.0, which need Node.js and msgpack (RAFTQ_PYTHON selects the interpreter).
+the Python and Node.js packages of the older release, which need Node.js and msgpack (RAFTQ_PYTHON selects the interpreter).
+Exit code 77: one of these is missing.
 
 The older binary is the one given with --old, or else the one in the environment variable RAFTQ_OLD_<COMMIT> (for example
-RAFTQ_OLD_8e84b4f). Without either, it is built from its commit.
+RAFTQ_OLD_4c6ec0e). Without either, it is built from its commit.
 """
 
 
@@ -105,33 +107,29 @@ class Figures:
         return f"{self.acked} jobs acknowledged, 0 lost, longest gap {self.gap_s * 1000:.0f} ms"
 
 
-def with_token(token: Optional[str]) -> Optional[Dict[str, str]]:
-    """Returns the environment of a client or worker that presents this token."""
-    return {**os.environ, "RAFTQ_TOKEN": token} if token else None
+def with_token(token: Optional[str]) -> Dict[str, str]:
+    """Returns the variables of a client or worker that presents this token."""
+    return {"RAFTQ_TOKEN": token} if token else {}
 
 
 class Nodes(Cluster):
     """Three nodes, each of which runs the program that it was given last."""
 
     def __init__(self, older: str, newer: str, folder: Path) -> None:
-        super().__init__(older, NODES, folder, lambda node: folder / f"data{node}", FLAGS)
+        super().__init__(older, NODES, folder, [])
+        self.flags = FLAGS
         self.older, self.newer = older, newer
-        self.programs: Dict[int, str] = dict.fromkeys(self.ids(), older)
+        self.programs: Dict[int, str] = dict.fromkeys(self.ids, older)
 
-    def start(self, node: int, env: Optional[Dict[str, str]] = None) -> None:
-        peers = ",".join(f"{n}={addr}" for n, addr in self.addrs.items())
-        command = [self.programs[node], "node", "--id", str(node), "--listen", self.addrs[node], "--peers", peers]
-        command += ["--data", str(self.data(node)), "--tag", f"node{node}", *self.flags]
-        with open(self.log_path(node), "ab") as log:
-            self.running[node] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    def node_command(self, node: int) -> List[object]:
+        return [self.programs[node], *super().node_command(node)[1:], "--tag", f"node{node}"]
 
     def ask(
         self, client: str, *words: str, nodes: Optional[Sequence[int]] = None, token: Optional[str] = None
     ) -> subprocess.CompletedProcess[str]:
         """Runs a verb of one of the two programs: each must be a client of any node."""
-        addrs = ",".join(self.addrs[n] for n in nodes or self.ids())
-        command = [client, "--addrs", addrs, *words]
-        return subprocess.run(command, capture_output=True, text=True, timeout=READY_S + 30, env=with_token(token))
+        command = self.command(*words, at=[self.addr(node) for node in nodes or self.ids], binary=client)
+        return self.execute(command, with_token(token), timeout=READY_S + 30)
 
     def done(self, client: str, *words: str, nodes: Optional[Sequence[int]] = None, token: Optional[str] = None) -> str:
         """Does the same, and returns what it prints; it must succeed."""
@@ -142,8 +140,7 @@ class Nodes(Cluster):
 
     def last_words(self) -> str:
         """Returns the end of the log of each node that has ended by itself."""
-        ended = [node for node in self.ids() if self.has_ended(node)]
-        return "".join(f"\nnode {node} has ended: {self.log_since(node, 0)[-600:]}" for node in ended)
+        return "".join(f"\nnode {node} has ended: {self.log_since(node, 0)[-600:]}" for node in self.exited())
 
     def name(self, node: int) -> str:
         return "newer" if self.programs[node] == self.newer else "older"
@@ -155,10 +152,8 @@ class Nodes(Cluster):
 
     def start_worker(self, client: str, name: str, token: Optional[str]) -> subprocess.Popen[bytes]:
         """Starts a worker that gives back each payload of the queue `mail`."""
-        command = [client, "--addrs", ",".join(self.addrs.values()), "worker", "--queue", "mail", "--name", name]
-        with open(self.folder / f"worker-{name}.log", "ab") as log:
-            command += ["--tag", name, "--exec", "cat"]
-            return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=with_token(token))
+        words = ["worker", "--queue", "mail", "--name", name, "--tag", name, "--exec", "cat"]
+        return self.spawn(f"worker-{name}", self.command(*words, binary=client), with_token(token))
 
     def add_token(self, name: str, *options: str) -> Optional[str]:
         """Creates a token with the older client. Returns None if that version has no tokens."""
@@ -168,7 +163,7 @@ class Nodes(Cluster):
 
     def stop(self, node: int) -> None:
         """Ends a node as a service manager does."""
-        self.signal(node, signal.SIGTERM)
+        self.nodes[node].terminate()
         code = self.ended(node, READY_S)
         if code != 0:
             raise Lost(f"node {node}, told to stop, ends with {code}: {self.log_since(node, 0)[-600:]}")
@@ -187,7 +182,7 @@ class Witness:
 
     def _run(self) -> None:
         while not self.stopping.wait(0.05) and not self.fault:
-            for node in self.cluster.ids():
+            for node in self.cluster.ids:
                 try:
                     self._look(node)
                 except (OSError, KeyError):
@@ -274,7 +269,7 @@ class Load:
         """Submits more than the log keeps."""
         ids = [f"{random.getrandbits(128):032x}" for _ in range(jobs)]
         lines = [json.dumps({"queue": "kept", "id": job, "payload": job * (BULK_BYTES // 32)}) for job in ids]
-        answer = self.cluster.cli("submit", "--batch", "-", given="\n".join(lines))
+        answer = self.cluster.call("submit", "--batch", "-", input="\n".join(lines))
         with self.lock:
             self.ends.update(dict.fromkeys(answer.stdout.split(), End("pending")))
 
@@ -285,7 +280,7 @@ class Load:
         first, *others = ids = [f"{random.getrandbits(128):032x}" for _ in range(FAMILY_JOBS)]
         lines: List[Dict[str, Any]] = [{"id": first, "in": "300ms"}, *({"id": job, "after": [first]} for job in others)]
         given = "".join(json.dumps({**line, "in-batch": last, "command": ["echo", "x"]}) + "\n" for line in lines)
-        answer = cluster.cli("submit", "--atomic", "--batch", "-", given=given)
+        answer = cluster.call("submit", "--atomic", "--batch", "-", input=given)
         if answer.stdout.split() != ids:
             raise Lost(f"an atomic batch was not taken ({answer.returncode}): {answer.stderr[-400:]}")
         cluster.done(cluster.older, "batch", "close", last)
@@ -337,7 +332,7 @@ class Run:
         self.load: Optional[Load] = None
         self.witness: Optional[Witness] = None
         self.workers: Dict[str, subprocess.Popen[bytes]] = {}
-        self.packages = Packages(folder)
+        self.packages = Packages(self.cluster)
         self.replaced = 0
         self.seed = seed
         self.first_level = 1
@@ -345,8 +340,8 @@ class Run:
         self.revoked_token: Optional[str] = None
 
     def begin(self) -> None:
-        for node in self.cluster.ids():
-            self.cluster.start(node)
+        for node in self.cluster.ids:
+            self.cluster.start_node(node)
         self.cluster.wait_leader()
         if knows_levels(self.older):
             self.first_level = until("the older version's highest level", self.highest_level)
@@ -357,8 +352,8 @@ class Run:
         for client, name in ((self.older, "older"), (self.newer, "newer")):
             token = self.cluster.add_token(name, "--role", "worker", "--queue", "mail")
             self.workers[name] = self.cluster.start_worker(client, name, token)
-        if runs_packages(self.older):
-            self.packages.start(",".join(self.cluster.addrs.values()))
+        if commit := packages_for(level_max(self.older)):
+            self.packages.start(commit)
             self.wait_for_tasks(1)
         self.load, self.witness = Load(self.cluster, self.seed, self.token), Witness(self.cluster)
 
@@ -387,7 +382,7 @@ class Run:
         return token
 
     def check_clients(self) -> None:
-        """Checks clients and workers of both versions against a cluster whose level has risen."""
+        """Checks clients and workers of both versions against a cluster that has the newer program's level."""
         cluster = self.cluster
         # The current round may have started below the new level.
         self.wait_for_tasks(2)
@@ -447,7 +442,7 @@ class Run:
             self.load.bulk(BULK_JOBS * (1 + self.replaced // NODES))
         self.load.family()
         self.cluster.programs[node] = self.newer if newer else self.older
-        self.cluster.start(node)
+        self.cluster.start_node(node)
         self.replaced += 1
 
     def wait_served(self, node: int) -> None:
@@ -465,11 +460,11 @@ class Run:
     def hold(self) -> None:
         """Keeps the level where it is. That needs a leader of the newer program."""
         cluster = self.cluster
-        newer = [node for node in cluster.ids() if cluster.programs[node] == self.newer]
+        newer = [node for node in cluster.ids if cluster.programs[node] == self.newer]
         leader = int(cluster.done(self.newer, "cluster", "leader"))
         if leader not in newer:
             cluster.done(self.newer, "cluster", "transfer", "--to", str(newer[0]))
-        older = [node for node in cluster.ids() if node not in newer]
+        older = [node for node in cluster.ids if node not in newer]
         until(f"`cluster level` waits for {older} alone", lambda: (cluster.level() or {}).get("waits_for") == older)
         cluster.done(self.newer, "cluster", "level", "--hold")
 
@@ -502,7 +497,7 @@ class Run:
         cluster.settle(self.tend)
         self._check_ends()
         self._check_cron()
-        for node in cluster.ids():
+        for node in cluster.ids:
             missing = held_by(cluster, node, list(load.ends))
             if missing:
                 raise Lost(f"node {node} lacks {len(missing)} of {len(load.ends)} acknowledged jobs, {missing[0]} is one")
@@ -514,11 +509,7 @@ class Run:
         for thread in (self.load, self.witness):
             if thread:
                 thread.stopping.set()
-        for worker in self.workers.values():
-            worker.kill()
-            worker.wait()
-        self.packages.kill()
-        self.cluster.kill_all()
+        self.cluster.close()
         for thread in (self.load, self.witness):
             if thread:
                 thread.stop()
@@ -557,16 +548,28 @@ class Run:
             raise Lost(f"a cron had {slots} slots, fired {cron['fired']} times, and made {jobs} jobs")
 
 
-def there_and_back(run: Run, order: Sequence[int], levels: bool) -> Figures:
+def there_and_back(run: Run, order: Sequence[int], can_rise: bool) -> Figures:
     """Replaces all nodes by the newer program and, before the level rises, by the older one again."""
     run.begin()
     for node in order[:-1]:
         run.replace(node, newer=True)
-    if levels:
+    if can_rise:
         run.hold()
     run.replace(order[-1], newer=True)
     for node in order:
         run.replace(node, newer=False)
+    return run.finish()
+
+
+def keep_level(run: Run, order: Sequence[int]) -> Figures:
+    """Replaces all nodes by a newer program that adds no level."""
+    run.begin()
+    for node in order:
+        run.replace(node, newer=True)
+    run.check_clients()
+    level = until("a leader that tells the level", run.cluster.level)
+    if not level["level"] == level["level_max"] == run.first_level:
+        raise Lost(f"both programs have level {run.first_level}, and cluster level says {level}")
     return run.finish()
 
 
@@ -620,21 +623,21 @@ def kill_leader(run: Run, began: float, moment: Moment, is_frozen: bool) -> None
     """Kills the leader at the moment, starts it again, and tells the moment what the next leader found."""
     cluster = run.cluster
     leader = cluster.wait_leader()
-    others = [node for node in cluster.ids() if node != leader] if is_frozen else []
+    others = [node for node in cluster.ids if node != leader] if is_frozen else []
     time.sleep(max(0.0, began + moment.at_s - time.monotonic() - (FROZEN_S if is_frozen else 0)))
     for node in others:
-        cluster.signal(node, signal.SIGSTOP)
+        cluster.nodes[node].freeze()
     time.sleep(FROZEN_S if is_frozen else 0)
     cluster.kill(leader)
     killed_s = time.monotonic() - began
     for node in others:
-        cluster.signal(node, signal.SIGCONT)
-    cluster.wait_leader([node for node in cluster.ids() if node != leader])
+        cluster.nodes[node].thaw()
+    cluster.wait_leader([node for node in cluster.ids if node != leader])
     level = until("a leader that tells the level", cluster.level)["level"]
     how = ", when the others had stood still" if is_frozen else ""
     say(f"  leader {leader} killed after {killed_s:.2f} s{how}: the next one finds level {level}")
     moment.learn(level > run.first_level)
-    cluster.start(leader)
+    cluster.start_node(leader)
     run.wait_served(leader)
 
 
@@ -649,7 +652,7 @@ def check_refused(run: Run, node: int) -> str:
     peers = ",".join(f"{n}={addr}" for n, addr in enumerate(addrs, 1))
     command = [run.older, "node", "--id", str(node), "--listen", addrs[node - 1], "--peers", peers, "--data", str(copy)]
     try:
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=20)
+        ended = cluster.execute(command, timeout=20)
     except subprocess.TimeoutExpired:
         raise Lost("the older program runs on a directory of a higher level") from None
     after = hashes(copy)
@@ -681,10 +684,10 @@ def knows_levels(raftq: str) -> bool:
     return has_subcommand(raftq, "cluster", "level")
 
 
-def runs_packages(raftq: str) -> bool:
-    """Returns whether a binary supports the task packages. Releases before 0.2.0 do not print their level."""
+def level_max(raftq: str) -> int:
+    """Returns a binary's highest level, or 0 for the releases before 0.2.0, which do not print it."""
     level = re.search(r"highest level (\d+)", subprocess.check_output([raftq, "--version"], text=True))
-    return level is not None and int(level[1]) >= LEVEL_MIN
+    return int(level[1]) if level else 0
 
 
 def released(commit: str, profile: str = "release") -> str:
@@ -693,7 +696,7 @@ def released(commit: str, profile: str = "release") -> str:
     found = git("rev-parse", "--verify", "--quiet", "--short=7", f"{commit}^{{commit}}")
     if found.returncode != 0:
         code, what_to_do = missing(commit)
-        die(code, f"upgrade.sh: {what_to_do}")
+        die(code, f"upgrade.py: {what_to_do}")
     name = found.stdout.strip()
     target = Path(os.environ.get("CARGO_TARGET_DIR", HERE / "target")).resolve() / "released"
     kept, source = target / name / f"raftq-{profile}", target / name / "source"
@@ -742,7 +745,7 @@ def number(text: str) -> int:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="upgrade.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="upgrade.py", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--from", dest="commit", metavar="COMMIT", default=RELEASED, help=f"the commit of the older version (default {RELEASED})")
     add("--old", metavar="FILE", help="the older program itself, instead of --from")
@@ -756,7 +759,7 @@ def parse() -> argparse.Namespace:
 
 def raftq_at(path: str) -> str:
     """Returns the absolute path of a program that was given."""
-    found = shutil.which(path) or die(2, f"upgrade.sh: {path} is no program")
+    found = shutil.which(path) or die(2, f"upgrade.py: {path} is no program")
     return str(Path(found).absolute())
 
 
@@ -773,18 +776,26 @@ def cluster_of(older: str, newer: str, folder: Path, seed: str) -> Iterator[Run]
 
 def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> str:
     """Plays all runs, and returns what they came to."""
-    levels = knows_levels(newer)
+    is_same_level = level_max(older) == level_max(newer) > 0
+    can_rise = knows_levels(newer) and not is_same_level
     figures: List[Figures] = []
     for turn in range(options.orders):
         order = ORDERS[turn % len(ORDERS)]
         say(f"there and back, nodes {order}")
         with cluster_of(older, newer, folder, f"{options.seed}-order{turn}") as run:
-            figures.append(there_and_back(run, order, levels))
+            figures.append(there_and_back(run, order, can_rise))
         say(f"  {figures[-1]}")
     gap_s = max((some.gap_s for some in figures), default=0.0)
+    ending = f"{options.kills} leaders killed at the raise" if can_rise else "the newer program knows no levels"
+    if is_same_level:
+        say(f"the level stays, nodes {ORDERS[-1]}")
+        with cluster_of(older, newer, folder, f"{options.seed}-same") as run:
+            figures.append(keep_level(run, ORDERS[-1]))
+        say(f"  {figures[-1]}")
+        ending = f"no raise, because both programs have level {run.first_level}"
     moment: Optional[Moment] = None
     # The first two kill nobody: one holds the level, and the next one shows when it rises.
-    for turn in range(options.kills + 2 if levels else 0):
+    for turn in range(options.kills + 2 if can_rise else 0):
         order = ORDERS[turn % len(ORDERS)]
         say(f"the level rises, nodes {order}")
         with cluster_of(older, newer, folder, f"{options.seed}-level{turn}") as run:
@@ -793,15 +804,14 @@ def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> s
             else:
                 some, risen_s = raise_level(run, order, moment, is_frozen=turn % 2 == 1)
                 moment = moment or Moment(risen_s)
-            for node in run.cluster.ids():
+            for node in run.cluster.ids:
                 run.cluster.stop(node)
             refusal = check_refused(run, order[0])
         figures.append(some)
         say(f"  {some}; then the older program ends with {refusal}")
     return (
         f"upgrade: {options.orders} times there and back, {sum(some.replaced for some in figures)} nodes replaced, "
-        f"{sum(some.acked for some in figures)} jobs acknowledged, 0 lost, longest gap {gap_s * 1000:.0f} ms; "
-        + (f"{options.kills} leaders killed at the raise" if levels else "the newer program knows no levels")
+        f"{sum(some.acked for some in figures)} jobs acknowledged, 0 lost, longest gap {gap_s * 1000:.0f} ms; {ending}"
     )
 
 
@@ -811,19 +821,19 @@ def main() -> None:
     given = options.old or os.environ.get(f"RAFTQ_OLD_{options.commit}")
     older = raftq_at(given) if given else released(options.commit)
     newer = raftq_at(options.new or program())
-    if runs_packages(older) and (tool := missing_tool()):
-        die(MISSING_TOOL, f"upgrade.sh: CANNOT RUN: the released packages need {tool}")
+    if packages_for(level_max(older)) and (tool := missing_tool()):
+        die(CANNOT_RUN, f"upgrade.py: CANNOT RUN: the released packages need {tool}")
     folder = Path(tempfile.mkdtemp(prefix="raftq-upgrade-", dir=options.dir))
     try:
         came_to = play(options, older, newer, folder)
     except Lost as broken:
-        die(1, f"upgrade.sh: {broken}\ndata in {folder}")
+        die(1, f"upgrade.py: {broken}\ndata in {folder}")
     except (CannotLook, subprocess.SubprocessError) as unknown:
         shutil.rmtree(folder, ignore_errors=True)
-        die(2, f"upgrade.sh: nobody knows whether all is well: {unknown}")
+        die(2, f"upgrade.py: nobody knows whether all is well: {unknown}")
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
-        die(130, "upgrade.sh: interrupted")
+        die(130, "upgrade.py: interrupted")
     shutil.rmtree(folder, ignore_errors=True)
     say(came_to)
 

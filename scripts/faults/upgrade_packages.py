@@ -1,4 +1,4 @@
-"""Runs tasks with the Python and Node.js packages of 0.2.0 during a rolling upgrade."""
+"""Runs tasks with the Python and Node.js packages of a release during a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -8,23 +8,26 @@ import subprocess
 import sys
 from pathlib import Path
 
-from disk_world import Lost
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 
-RELEASE = Path(__file__).resolve().parents[2] / "tests/released/8e84b4f"
+from cluster import Cluster, Failure, Process
 
-# The cluster level that the packages need.
-LEVEL_MIN = 7
+RELEASES = Path(__file__).resolve().parents[2] / "tests/released"
+
+# The releases that have packages, by their highest cluster level.
+COMMITS = {7: "8e84b4f", 8: "4c6ec0e"}
 
 # Longer than the programs wait for a result.
 ROUND_S = 120
 
 PYTHON = os.environ.get("RAFTQ_PYTHON") or sys.executable
+# The programs run in another directory.
+PYTHON = os.path.abspath(shutil.which(PYTHON) or PYTHON)
 
-# With -c, Python imports the package instead of the raftq.py next to the program.
-PROGRAMS = {
-    "python": [PYTHON, "-c", (RELEASE / "tasks.py").read_text()],
-    "nodejs": ["node", str(RELEASE / "tasks.cjs")],
-}
+
+def packages_for(level: int) -> str | None:
+    """Returns the latest release with packages whose highest level is at most `level`."""
+    return COMMITS.get(min(level, max(COMMITS)))
 
 
 def missing_tool() -> str | None:
@@ -36,33 +39,37 @@ def missing_tool() -> str | None:
     return None
 
 
-def unpack(folder: Path) -> None:
+def unpack(commit: str, folder: Path) -> None:
     """Creates `python/raftq` and `node_modules/raftq` in a directory."""
-    subprocess.run(["tar", "xzf", RELEASE / "packages.tar.gz", "-C", folder], check=True)
+    subprocess.run(["tar", "xzf", RELEASES / commit / "packages.tar.gz", "-C", folder], check=True)
 
 
 class Packages:
     """A worker and a submitter for each package. The submitters check their own results."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder.absolute()
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.processes: dict[str, Process] = {}
 
-    def start(self, addrs: str) -> None:
-        unpack(self.folder)
-        paths = {"PYTHONPATH": f"{self.folder}/python", "NODE_PATH": f"{self.folder}/node_modules"}
-        env = {**os.environ, **paths, "RAFTQ_ADDRS": addrs}
-        for language, program in PROGRAMS.items():
+    def start(self, commit: str) -> None:
+        folder = self.cluster.folder
+        unpack(commit, folder)
+        # With -c, Python imports the package instead of the raftq.py next to the program.
+        programs = {
+            "python": [PYTHON, "-c", (RELEASES / commit / "tasks.py").read_text()],
+            "nodejs": ["node", str(RELEASES / commit / "tasks.cjs")],
+        }
+        env = {"PYTHONPATH": f"{folder}/python", "NODE_PATH": f"{folder}/node_modules"}
+        for language, program in programs.items():
             for role in ("work", "submit"):
                 name = f"{language}-{role}"
-                with self._log(name).open("ab") as log:
-                    self.processes[name] = subprocess.Popen(
-                        [*program, role], env=env, stdin=subprocess.PIPE, stdout=log, stderr=log
-                    )
+                self.processes[name] = self.cluster.spawn(
+                    name, [*program, role], env, stdin=subprocess.PIPE
+                )
 
     def rounds(self) -> list[int]:
         """Returns how many rounds each submitter has completed."""
-        return [self._log(name).read_text().count("round passed\n") for name in self._submitters()]
+        return [self.cluster.log(name).count("round passed\n") for name in self._submitters()]
 
     def check(self) -> None:
         for name, process in self.processes.items():
@@ -77,17 +84,9 @@ class Packages:
                 raise self._failure(name)
             del self.processes[name]
 
-    def kill(self) -> None:
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
-
     def _submitters(self) -> list[str]:
         return [name for name in self.processes if name.endswith("-submit")]
 
-    def _log(self, name: str) -> Path:
-        return self.folder / f"{name}.log"
-
-    def _failure(self, name: str) -> Lost:
-        code, output = self.processes[name].returncode, self._log(name).read_text()
-        return Lost(f"{name} of 0.2.0 exited with {code}: {output[-1000:]}")
+    def _failure(self, name: str) -> Failure:
+        code, output = self.processes[name].returncode, self.cluster.log(name)
+        return Failure(f"the released package's {name} exited with {code}: {output[-1000:]}")
