@@ -1,4 +1,8 @@
-//! The manual's links and rule numbers are valid, and its prose and the comments stay readable.
+//! The manual's links, commands and rule numbers are valid, and its prose and the comments stay
+//! readable.
+
+mod commands;
+mod shell;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,6 +20,61 @@ fn pages() -> Vec<PathBuf> {
         .collect();
     assert!(pages.len() > 8, "{pages:?}");
     pages
+}
+
+/// The same pages, and the specification and the changelog.
+fn book_pages() -> Vec<PathBuf> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    pages().into_iter().chain(["wire-spec.md", "CHANGELOG.md"].map(|it| root.join(it))).collect()
+}
+
+/// A fenced code block, or the prose between two of them.
+struct Block<'a> {
+    /// `None` for prose.
+    language: Option<&'a str>,
+    text: String,
+}
+
+fn blocks(page: &str) -> Vec<Block<'_>> {
+    let mut blocks = vec![Block { language: None, text: String::new() }];
+    for line in page.lines() {
+        let last = blocks.last_mut().unwrap();
+        if let Some(language) = line.trim_start().strip_prefix("```") {
+            let language = last.language.is_none().then_some(language);
+            blocks.push(Block { language, text: String::new() });
+        } else {
+            last.text.extend([line, "\n"]);
+        }
+    }
+    blocks
+}
+
+/// The parts of `docs/SUMMARY.md` whose pages are read from start to end.
+const GUIDE_PARTS: [&str; 4] = ["Start", "Guides", "Libraries", "Operating"];
+
+/// The limit includes tables and headings, but not code blocks.
+const GUIDE_WORDS_MAX: usize = 950;
+
+#[test]
+fn guides_are_short() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
+    let mut faults = Vec::new();
+    for name in GUIDE_PARTS {
+        let (_, rest) = summary.split_once(&format!("\n# {name}\n")).expect(name);
+        let part = rest.split("\n# ").next().unwrap();
+        let files: Vec<_> = part.split("](").skip(1).filter_map(|it| it.split_once(')')).collect();
+        assert!(files.len() >= 5, "{name} has only {} pages", files.len());
+        for (file, _) in files {
+            let page = fs::read_to_string(docs.join(file)).expect(file);
+            let prose = blocks(&page).into_iter().filter(|block| block.language.is_none());
+            let prose: String = prose.map(|block| block.text).collect();
+            let words = prose.split_whitespace().filter(|it| it.contains(char::is_alphanumeric));
+            let count = words.count();
+            faults.extend((count > GUIDE_WORDS_MAX).then(|| format!("{file}: {count} words")));
+        }
+    }
+    assert_none(faults, "split the page, or move its limits and defaults to docs/limits.md");
 }
 
 #[test]
@@ -75,9 +134,7 @@ const AVOIDED: [(&str, &str); 9] = [
 
 /// Returns the lines of the pages and the comments of `src/`, with their locations, without code blocks.
 fn prose() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let pages = pages().into_iter().chain(["wire-spec.md", "CHANGELOG.md"].map(|it| root.join(it)));
-    let pages = pages.map(|path| (fs::read_to_string(&path).unwrap(), path, ""));
+    let pages = book_pages().into_iter().map(|path| (fs::read_to_string(&path).unwrap(), path, ""));
     let sources = sources().into_iter().map(|source| (source.text, source.path, "//"));
     let mut lines = Vec::new();
     for (text, path, prefix) in pages.chain(sources) {
