@@ -180,6 +180,30 @@ impl World {
         let options = ["--data", data.to_str().unwrap(), "--fences-above", "10000000"];
         self.stdout(&[&restore[..], &options].concat());
     }
+
+    /// Updates the expected lists after a restore, which fails the pending at-most-once jobs.
+    fn expect_at_most_once_jobs_to_fail(&self) {
+        let path = |name: &str| self.dir.join(format!("expected/{name}.jsonl"));
+        let [mut jobs, mut dead, mut queues] =
+            [("jobs", "id"), ("dead", "id"), ("queues", "queue")]
+                .map(|(name, key)| rows(&fs::read(path(name)).unwrap(), key));
+        for (id, job) in &mut jobs {
+            if job["at_most_once"] != true || job["status"] != "pending" {
+                continue;
+            }
+            job["status"] = "failed".into();
+            job.as_object_mut().unwrap().retain(|key, _| key != "error" && key != "finished_ms");
+            dead.insert(id.clone(), job.clone());
+            let queue = queues.get_mut(job["queue"].as_str().unwrap()).unwrap();
+            for (count, change) in [("pending", -1_i64), ("failed", 1)] {
+                queue[count] = (queue[count].as_i64().unwrap() + change).into();
+            }
+        }
+        for (name, rows) in [("jobs", jobs), ("dead", dead), ("queues", queues)] {
+            let lines: Vec<String> = rows.values().map(Value::to_string).collect();
+            fs::write(path(name), lines.join("\n")).unwrap();
+        }
+    }
 }
 
 impl Drop for World {
@@ -295,6 +319,7 @@ fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
     let summary: Value = serde_json::from_slice(&summary).unwrap();
     assert!(holds(&summary, expected), "{summary}");
     world.restore();
+    world.expect_at_most_once_jobs_to_fail();
     world.start();
     world.check();
     world.check_tokens_and_large_payloads(large_jobs);
