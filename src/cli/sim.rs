@@ -192,7 +192,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 30] {
+fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 31] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -224,6 +224,7 @@ fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 30] {
         ("sized_starts", leases.sized_starts),
         ("checkpoints_saved", leases.checkpoints_saved),
         ("attempts_resumed", leases.resumed),
+        ("bulk_comparisons", leases.bulk_comparisons),
     ]
 }
 
@@ -325,9 +326,10 @@ impl Progress {
         let LeaseCounts { grown, detached, adopted, expired, forgotten, .. } = leases;
         narrate(&format!(
             "seed {}: {}; {grown} leases grown, {detached} attempts detached, {adopted} adopted, \
-             {expired} expired, {forgotten} forgotten",
+             {expired} expired, {forgotten} forgotten; {} bulk operations compared",
             self.seed,
-            self.text(sum)
+            self.text(sum),
+            leases.bulk_comparisons
         ));
     }
 

@@ -14,8 +14,13 @@ use crate::types::JobId;
 pub(super) struct BulkStep(Vec<(Action, BTreeSet<JobId>)>);
 
 impl BulkStep {
-    /// Examines the state before an entry. If the entry starts an operation, checks its result.
-    pub(super) fn before(machine: &Machine, command: &Command) -> Result<Self, Violation> {
+    /// Examines the state before an entry. If the entry starts an operation, checks its result and
+    /// adds one to `comparisons`. That is impossible while another operation is running.
+    pub(super) fn before(
+        machine: &Machine,
+        command: &Command,
+        comparisons: &mut u64,
+    ) -> Result<Self, Violation> {
         let operations = machine.bulk_operations();
         let run = if let Command::RunStaged(run) = command { Some(run) } else { None };
         let starting = run.and_then(|run| {
@@ -36,6 +41,7 @@ impl BulkStep {
             let machine = settled(machine, Command::Tick);
             if machine.bulk_operations().get(run.operation).is_some() {
                 compare(&machine, start, *action, ids)?;
+                *comparisons += 1;
             }
         }
         Ok(step)

@@ -24,7 +24,7 @@ use crate::types::{Fence, JobId};
 /// Maximum number of leases, and of at-most-once assignments, to remember.
 const REMEMBERED_MAX: usize = 8192;
 
-/// How often each event happened to an attempt.
+/// How often each event happened to an attempt, and how often the rarer checks ran.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseCounts {
     pub(crate) grown: u64,
@@ -39,6 +39,8 @@ pub(crate) struct LeaseCounts {
     pub(crate) checkpoints_saved: u64,
     /// Started with the checkpoints of an earlier attempt.
     pub(crate) resumed: u64,
+    /// Bulk operations whose result was compared with that of one entry.
+    pub(crate) bulk_comparisons: u64,
 }
 
 impl LeaseCounts {
@@ -52,6 +54,7 @@ impl LeaseCounts {
         self.sized_starts += other.sized_starts;
         self.checkpoints_saved += other.checkpoints_saved;
         self.resumed += other.resumed;
+        self.bulk_comparisons += other.bulk_comparisons;
     }
 }
 

@@ -122,6 +122,7 @@ pub struct Reference {
     /// The known members of each batch and their sequence numbers, keyed by callback.
     members: BTreeMap<JobId, Vec<(JobId, u64)>>,
     assignments: u64,
+    bulk_comparisons: u64,
     crons: CronWatch,
     order: OrderWatch,
     inputs: InputWatch,
@@ -182,8 +183,15 @@ impl Reference {
 
     pub(super) fn lease_counts(&self) -> LeaseCounts {
         let (checkpoints_saved, resumed) = self.checkpoints.counts();
-        let sized_starts = self.resources.sized_starts();
-        LeaseCounts { sized_starts, checkpoints_saved, resumed, ..self.leases.counts() }
+        let (sized_starts, bulk_comparisons) =
+            (self.resources.sized_starts(), self.bulk_comparisons);
+        LeaseCounts {
+            sized_starts,
+            checkpoints_saved,
+            resumed,
+            bulk_comparisons,
+            ..self.leases.counts()
+        }
     }
 
     fn note_proposals<W>(&mut self, node: NodeId, replica: &Replica<W>) {
@@ -229,7 +237,8 @@ impl Reference {
                     let together = Together::before(&self.machine, command);
                     let before = Before::of(&self.machine, command);
                     let failures = Failures::of(&self.machine, command);
-                    let bulk = BulkStep::before(&self.machine, command)?;
+                    let bulk =
+                        BulkStep::before(&self.machine, command, &mut self.bulk_comparisons)?;
                     let running = running_fences(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.checkpoints.applied(&self.machine, command, &running, &applied)?;
