@@ -192,7 +192,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 31] {
+fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 32] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -225,6 +225,7 @@ fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 31] {
         ("checkpoints_saved", leases.checkpoints_saved),
         ("attempts_resumed", leases.resumed),
         ("bulk_comparisons", leases.bulk_comparisons),
+        ("releases_checked", leases.releases_checked),
     ]
 }
 

@@ -27,6 +27,7 @@ use crate::sim::checks::worker_leases::{Observation, WorkerLeases};
 use crate::sim::history::generate::{result_of, tagged};
 use crate::sim::history::job_model::{Op, Reported};
 use crate::sim::history::recorder::Recorder;
+use crate::sim::history::releases::Release;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, Incarnation, JobId, Millis, NodeId, QueueName, Term, WorkerId};
 use crate::wire::message::{Code, Refusal, Reply, Request};
@@ -694,8 +695,8 @@ impl Worker {
     /// have accepted these reports.
     pub fn end_round(&self, recorder: &mut Recorder) {
         for (request, began) in self.calling.under_way() {
-            for (update, _) in reports(request) {
-                recorder.write(self.client(), update.job, began, None, report_op(update, None));
+            for report in reports(request) {
+                self.write_report(recorder, report, began, None, None);
             }
         }
     }
@@ -705,8 +706,6 @@ impl Worker {
         for (at, (update, next)) in updates.iter().enumerate() {
             let outcome = match &done.result {
                 Ok(Reply::Updated(results)) => match results.get(at) {
-                    // The job model has no releases. It needs only the output, which may be kept.
-                    Some(Ok(())) if next.is_release() => Outcome::Unknown,
                     Some(Ok(())) => Outcome::Known(Reported::Applied),
                     Some(Err(no)) => outcome(no, done.sent > 1),
                     None => Outcome::Unknown,
@@ -717,15 +716,10 @@ impl Worker {
                 Err(error) if error.is_definite() && done.sent < 2 => Outcome::NotDone,
                 Err(_) => Outcome::Unknown,
             };
-            self.reports += u64::from(outcome == Outcome::Known(Reported::Applied));
+            let is_applied = outcome == Outcome::Known(Reported::Applied);
+            self.reports += u64::from(is_applied && !next.is_release());
             let mut write = |returned, outcome| {
-                recorder.write(
-                    self.client(),
-                    update.job,
-                    done.began,
-                    returned,
-                    report_op(update, outcome),
-                );
+                self.write_report(recorder, (*update, *next), done.began, returned, outcome);
             };
             match outcome {
                 Outcome::Known(known) => write(Some(now), Some(known)),
@@ -735,6 +729,24 @@ impl Worker {
             if done.tag == Purpose::Late && outcome != Outcome::Unknown {
                 recorder.close(update.job);
             }
+        }
+    }
+
+    fn write_report(
+        &self,
+        recorder: &mut Recorder,
+        (update, next): (&StatusUpdate, NextStep),
+        began: u64,
+        returned: Option<u64>,
+        outcome: Option<Reported>,
+    ) {
+        let (job, fence, verdict) = (update.job, update.fence.0, &update.verdict);
+        let result = result_of(verdict.exit_code, &verdict.output);
+        let op = Op::Report { fence, completed: verdict.completed, result, outcome };
+        recorder.write(self.client(), job, began, returned, op);
+        if next.is_release() {
+            let has_started = next != NextStep::Unstarted;
+            recorder.add_release(Release { job, fence, result, has_started });
         }
     }
 
@@ -784,11 +796,4 @@ fn reports(request: &Request) -> Vec<(&StatusUpdate, NextStep)> {
         Request::UpdateJobStatus(update) => vec![(update, NextStep::Usual)],
         _ => Vec::new(),
     }
-}
-
-/// Converts a report to an operation of the history.
-fn report_op(update: &StatusUpdate, outcome: Option<Reported>) -> Op {
-    let StatusUpdate { fence, verdict, .. } = update;
-    let result = result_of(verdict.exit_code, &verdict.output);
-    Op::Report { fence: fence.0, completed: verdict.completed, result, outcome }
 }

@@ -41,6 +41,8 @@ pub(crate) struct LeaseCounts {
     pub(crate) resumed: u64,
     /// Bulk operations whose result was compared with that of one entry.
     pub(crate) bulk_comparisons: u64,
+    /// Releases in the histories that were found linearizable.
+    pub(crate) releases_checked: u64,
 }
 
 impl LeaseCounts {
@@ -55,6 +57,7 @@ impl LeaseCounts {
         self.checkpoints_saved += other.checkpoints_saved;
         self.resumed += other.resumed;
         self.bulk_comparisons += other.bulk_comparisons;
+        self.releases_checked += other.releases_checked;
     }
 }
 

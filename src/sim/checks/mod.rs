@@ -37,7 +37,7 @@ use crate::sim::checks::holders::Holders;
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::reference::Reference;
 use crate::sim::checks::worker_leases::Observation;
-use crate::sim::history::check_jobs;
+use crate::sim::history::check_with_releases;
 use crate::sim::history::generate::seen;
 use crate::sim::history::job_model::{JobModel, Op, Seen};
 use crate::sim::history::linearizability::STEPS_MAX;
@@ -59,6 +59,7 @@ pub struct Checks {
     holders: Holders,
     reference: Reference,
     total: RoundReport,
+    releases_checked: u64,
 }
 
 impl Checks {
@@ -89,7 +90,7 @@ impl Checks {
     }
 
     pub(super) fn lease_counts(&self) -> LeaseCounts {
-        self.reference.lease_counts()
+        LeaseCounts { releases_checked: self.releases_checked, ..self.reference.lease_counts() }
     }
 
     /// Returns the expected events, for checking watchers.
@@ -116,9 +117,11 @@ impl Checks {
         }
         self.find_invented(machine, &mut end);
         let round: BTreeSet<JobId> = jobs.into_iter().collect();
+        let mut releases = self.recorder.take_releases();
         let mut records = self.recorder.clear();
         // A late report may concern a job of an earlier round, whose history is gone.
         records.retain(|record| round.contains(&record.job));
+        releases.retain(|release| round.contains(&release.job));
         let limits = machine.limits();
         let may_forget = limits.finished_count_max < Limits::default().finished_count_max;
         let model = JobModel {
@@ -127,7 +130,7 @@ impl Checks {
             asks: asks_of,
             ..JobModel::default()
         };
-        let checked = check_jobs(&model, &records, STEPS_MAX);
+        let checked = check_with_releases(&model, &records, &releases, STEPS_MAX);
         if let Some(fault) = checked.fault() {
             return Err(fault);
         }
@@ -143,6 +146,7 @@ impl Checks {
             steps: checked.steps,
         };
         self.total.add(report);
+        self.releases_checked += releases.len() as u64;
         Ok(report)
     }
 

@@ -149,7 +149,7 @@ impl JobModel {
     }
 
     /// Returns the maximum number of attempts.
-    fn attempts(&self) -> u32 {
+    pub(super) fn attempts(&self) -> u32 {
         self.attempts_max.max(self.asked.retries + 1)
     }
 
@@ -243,7 +243,7 @@ pub enum Last {
 
 impl Ending {
     /// Creates an ending that no worker reported, and that therefore has no result.
-    fn unreported(status: Status, last: Last) -> Self {
+    pub(super) fn unreported(status: Status, last: Last) -> Self {
         Self { status, result: Some(0), reported: false, last }
     }
 }

@@ -4,6 +4,7 @@ pub mod generate;
 pub mod job_model;
 pub mod linearizability;
 pub mod recorder;
+pub(super) mod releases;
 pub mod rules;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sim::history::job_model::{JobModel, Op};
 use crate::sim::history::linearizability::{Operation, Verdict};
+use crate::sim::history::releases::{Release, WithReleases};
 use crate::types::JobId;
 
 /// One client's operation on one job. A request about several jobs has one record per job.
@@ -112,6 +114,16 @@ impl Checked {
 /// history (Herlihy and Wing 1990, "locality").
 #[must_use]
 pub fn check_jobs(model: &JobModel, records: &[Record], steps_max: u64) -> Checked {
+    check_with_releases(model, records, &[], steps_max)
+}
+
+/// Like [`check_jobs`], for a history in which some reports are releases.
+pub(super) fn check_with_releases(
+    model: &JobModel,
+    records: &[Record],
+    releases: &[Release],
+    steps_max: u64,
+) -> Checked {
     let mut by_job: BTreeMap<JobId, Vec<&Record>> = BTreeMap::new();
     for record in records {
         by_job.entry(record.job).or_default().push(record);
@@ -121,14 +133,16 @@ pub fn check_jobs(model: &JobModel, records: &[Record], steps_max: u64) -> Check
         let history = operations(&records);
         checked.jobs += 1;
         checked.operations += history.len() as u64;
-        match linearizability::check(&model.of(job), &history, steps_max) {
+        let releases = releases.iter().copied().filter(|it| it.job == job).collect();
+        let model = WithReleases { model: model.of(job), releases };
+        match linearizability::check(&model, &history, steps_max) {
             Verdict::Legal { steps } => checked.steps += steps,
             Verdict::Undecided { steps } => {
                 checked.steps += steps;
                 checked.undecided.push(job);
             }
             Verdict::Illegal(illegal) => {
-                let text = illegal.describe(show, &history);
+                let text = illegal.describe(|operation| show(operation, &model), &history);
                 checked.illegal.push(format!("job {job}: {text}"));
             }
         }
@@ -154,10 +168,11 @@ fn operations(records: &[&Record]) -> Vec<Operation<Op>> {
     history
 }
 
-fn show(operation: &Operation<Op>) -> String {
+fn show(operation: &Operation<Op>, model: &WithReleases) -> String {
     let Operation { op, invoked, returned } = operation;
     let until = returned.map_or("?".into(), |returned| returned.to_string());
-    format!("{invoked}..{until} us  {op:?}")
+    let note = if model.release_of(op).is_some() { " (a release)" } else { "" };
+    format!("{invoked}..{until} us  {op:?}{note}")
 }
 
 #[cfg(test)]

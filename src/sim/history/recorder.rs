@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::sim::history::Record;
 use crate::sim::history::job_model::Op;
+use crate::sim::history::releases::Release;
 use crate::types::{JobId, Millis};
 
 /// Limits the open operations per job, because the checker's cost grows exponentially with their
@@ -14,6 +15,7 @@ pub const OPEN_MAX: u32 = 5;
 #[derive(Debug, Default)]
 pub struct Recorder {
     records: Vec<Record>,
+    releases: Vec<Release>,
     /// The last timestamp issued.
     last_us: u64,
     jobs: Vec<JobId>,
@@ -73,6 +75,15 @@ impl Recorder {
         self.records.push(Record { client, job, invoked_us, returned_us, op });
     }
 
+    /// Marks a recorded report as a release.
+    pub(in crate::sim) fn add_release(&mut self, release: Release) {
+        self.releases.push(release);
+    }
+
+    pub(in crate::sim) fn take_releases(&mut self) -> Vec<Release> {
+        std::mem::take(&mut self.releases)
+    }
+
     #[must_use]
     pub fn records(&self) -> &[Record] {
         &self.records
@@ -88,6 +99,7 @@ impl Recorder {
         self.jobs.clear();
         self.contents.clear();
         self.open.clear();
+        self.releases.clear();
         std::mem::take(&mut self.records)
     }
 }
