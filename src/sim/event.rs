@@ -25,7 +25,7 @@ pub(super) enum Caller {
     Actor(Actor),
     /// The token user. The value is the credential of the request's connection.
     TokenUser(Option<TokenId>),
-    /// The client that runs during a lasting condition.
+    /// The client that runs during a lasting condition or a scenario.
     Submitter,
 }
 

@@ -4,7 +4,8 @@
 //!
 //! The [`world`] module runs the [`cluster`] and the [`actors`] outside it, and injects [`faults`].
 //! The [`checks`] module runs after every step. At the end, the [`history`] module checks
-//! linearizability. The `hosts` module then runs a cluster under a condition that does not end.
+//! linearizability. The `hosts` module then runs a cluster under a condition that does not end,
+//! and the `scenarios` module runs workloads that lead to rare situations.
 
 pub mod actors;
 pub mod checks;
@@ -15,6 +16,7 @@ pub mod faults;
 pub mod history;
 mod hosts;
 pub mod runner;
+mod scenarios;
 mod settings;
 pub mod shrink;
 pub mod violation;

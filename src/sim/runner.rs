@@ -9,6 +9,7 @@ use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::cluster::restores::Restores;
 use crate::sim::faults::{Fault, Groups};
 use crate::sim::hosts::Hosts;
+use crate::sim::scenarios;
 use crate::sim::shrink::shrink;
 use crate::sim::world::{Broken, Plan, Report, World, mix};
 
@@ -110,20 +111,23 @@ pub fn run(plan: Plan) -> Result<Report, Broken> {
 }
 
 fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
-    let (mut hosts, mut world) = (Hosts::new(&plan), World::new(plan));
+    let (mut hosts, mut world) = (Hosts::new(&plan), World::new(plan.clone()));
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut restores = Restores::new(&world);
         while world.step()? {
             restores.watch(&world);
         }
         restores.follow(&mut world)?;
-        hosts.as_mut().map_or(Ok(()), Hosts::run)
+        hosts.as_mut().map_or(Ok(()), Hosts::run)?;
+        scenarios::run(&plan)
     }));
     match outcome {
-        Ok(Ok(())) => {
+        Ok(Ok((trace, mut counts))) => {
+            world.note(trace);
+            counts.add(world.lease_counts());
             let mut report = world.report();
             hosts.iter().for_each(|hosts| report.add(&hosts.world.report()));
-            Ok((report, world.lease_counts()))
+            Ok((report, counts))
         }
         Ok(Err(what)) => Err(world.broken(what)),
         Err(panic) => {

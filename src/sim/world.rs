@@ -7,6 +7,7 @@ use fastrand::Rng;
 
 use crate::jobs::command::Limits;
 use crate::jobs::job::Status;
+use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
 use crate::replica::core::Replica;
 use crate::replica::input::Input;
@@ -286,6 +287,17 @@ impl World {
         world
     }
 
+    /// Creates a healed world with production settings, in which the ordinary clients rest. The
+    /// plan must have no faults.
+    pub(super) fn at_rest(plan: Plan) -> Self {
+        let mut world = Self::new(plan);
+        (world.queue, world.healed_at, world.is_scaled) = (Queue::default(), Some(BEGIN_MS), true);
+        world.actors.allow_long_attempts(false);
+        world.nodes.iter_mut().for_each(|node| node.wall_ahead_ms = 0);
+        (1..=world.plan.nodes).for_each(|id| world.start_at(NodeId(id), BEGIN_MS));
+        world
+    }
+
     #[must_use]
     pub fn report(&self) -> Report {
         let mut report = self.report;
@@ -373,6 +385,10 @@ impl World {
             (raft.leader() == Some(node.name)).then(|| (raft.term(), node.id))
         });
         leading.max().map(|(_, id)| id)
+    }
+
+    pub(super) fn leader_machine(&self) -> Option<&Machine> {
+        Some(self.replica(self.leader()?)?.machine())
     }
 
     pub(super) fn begin_round(&mut self) {
@@ -659,8 +675,7 @@ impl World {
 
     /// Explains the leader's first few unfinished jobs, one per line.
     fn describe_unfinished(&self) -> String {
-        let leader = self.leader().and_then(|id| self.replica(id));
-        let Some(machine) = leader.map(|replica| replica.machine()) else { return String::new() };
+        let Some(machine) = self.leader_machine() else { return String::new() };
         let list = |status| {
             machine.list(&Filter { status: Some(status), limit: 8, ..Filter::default() }).0
         };
@@ -737,6 +752,20 @@ mod tests {
             }
         }
         panic!("some cases were never reached: {counts:?}");
+    }
+
+    #[test]
+    fn bulk_operations_are_compared_and_releases_checked_under_faults() {
+        let mut counts = LeaseCounts::default();
+        for seed in 0..20 {
+            let mut world = World::new(Plan { seed, nodes: 3, groups: Groups::ALL, only: None });
+            while world.round == 0 && world.step().unwrap() {}
+            counts.add(world.lease_counts());
+            if counts.bulk_comparisons > 0 && counts.releases_checked > 0 {
+                return;
+            }
+        }
+        panic!("a check never ran: {counts:?}");
     }
 
     #[test]

@@ -29,15 +29,10 @@ impl BulkCaller {
         if ids.len() < 2 || rng.u32(0..3) > 0 {
             return request;
         }
-        let operation = OperationId(JobId(rng.u128(..).to_be_bytes()));
-        let stage = |offset, ids: &[JobId]| {
-            let ids = ids.iter().copied().cycle().take(PART_IDS as usize).collect();
-            Request::StageJobs { operation, action, offset, ids }
-        };
-        let (first, second) = ids.split_at(ids.len() / 2);
-        let run = Request::RunStaged { operation, count: 2 * PART_IDS, from: 0 };
-        self.requests = vec![stage(0, first), stage(PART_IDS, second), run];
-        stage(0, first)
+        let requests = staged(action, ids, rng);
+        self.requests = requests.to_vec();
+        let [first, ..] = requests;
+        first
     }
 
     /// Returns the request that follows a successful one. The client does not wait for the result,
@@ -47,4 +42,16 @@ impl BulkCaller {
         self.requests.remove(0);
         self.requests.first().cloned()
     }
+}
+
+/// Returns the requests that stage an operation in two parts, and then run it.
+pub(in crate::sim) fn staged(action: Action, ids: &[JobId], rng: &mut Rng) -> [Request; 3] {
+    let operation = OperationId(JobId(rng.u128(..).to_be_bytes()));
+    let stage = |offset, ids: &[JobId]| {
+        let ids = ids.iter().copied().cycle().take(PART_IDS as usize).collect();
+        Request::StageJobs { operation, action, offset, ids }
+    };
+    let (first, second) = ids.split_at(ids.len() / 2);
+    let run = Request::RunStaged { operation, count: 2 * PART_IDS, from: 0 };
+    [stage(0, first), stage(PART_IDS, second), run]
 }

@@ -9,7 +9,7 @@ use fastrand::Rng;
 
 use crate::client::clock::whole_ms;
 use crate::client::worker_protocol::Overtime;
-use crate::jobs::job::{OUTPUT_BYTES_MAX, Verdict};
+use crate::jobs::job::{Body, OUTPUT_BYTES_MAX, Verdict};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::types::{Fence, JobId};
 use crate::worker::guard::TIMEOUT_GRACE;
@@ -44,6 +44,30 @@ pub(in crate::sim) struct Guard {
     /// The guard is frozen until this time, while its commands keep running.
     pub(super) frozen_until: u64,
     pub(super) is_dead: bool,
+}
+
+/// The behaviour of a command that leaves nothing to chance.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct Script {
+    pub(in crate::sim) runs_ms: u64,
+    /// Whether the command then kills its guard instead of finishing.
+    pub(in crate::sim) kills_guard: bool,
+}
+
+impl Script {
+    const SLEEP: &str = "sleep";
+    const KILL_GUARD: &str = "kill-guard-after";
+
+    pub(in crate::sim) fn body(self) -> Body {
+        let program = if self.kills_guard { Self::KILL_GUARD } else { Self::SLEEP };
+        Body::Command(vec![program.into(), self.runs_ms.to_string()])
+    }
+
+    fn parse(argv: &[String]) -> Option<Self> {
+        let [program, ms] = argv else { return None };
+        let (runs_ms, kills_guard) = (ms.parse().ok()?, program == Self::KILL_GUARD);
+        (kills_guard || program == Self::SLEEP).then_some(Self { runs_ms, kills_guard })
+    }
 }
 
 /// What a worker writes to its guard.
@@ -218,15 +242,19 @@ impl Guard {
             return self.events.push(Event::Unfit { fence, why: "no process is left".into() });
         }
         let others = self.commands.values().map(|it| it.ends.saturating_sub(now));
-        let ends = now + self.habits.takes(start.lease_ms.is_some(), others, &mut self.rng);
+        let script = Script::parse(&start.argv).unwrap_or_else(|| Script {
+            runs_ms: self.habits.takes(start.lease_ms.is_some(), others, &mut self.rng),
+            // One job in 256 kills its guard on every attempt.
+            kills_guard: crc32fast::hash(&job.0).is_multiple_of(256),
+        });
+        let ends = now + script.runs_ms;
         let lingers = self.rng.u32(0..LINGERS_ONE_IN) == 0;
         let command = Command {
             job,
             shell_ends: if lingers { self.rng.u64(now..ends) } else { ends },
             ends,
             times_out: timeout_ms.map(|timeout| now + timeout),
-            // One job in 256 kills its guard on every attempt.
-            is_poison: crc32fast::hash(&job.0).is_multiple_of(256),
+            is_poison: script.kills_guard,
             verdict: enlarged(self.habits.verdict(fence, &mut self.rng), start),
             is_taken: false,
             lease_ms: start.lease_ms,

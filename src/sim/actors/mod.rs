@@ -2,12 +2,12 @@
 
 pub(super) mod access;
 mod admin_requests;
-mod bulk;
+pub(super) mod bulk;
 pub mod calls;
 pub mod client;
 pub mod crons;
 mod groups;
-mod guard;
+pub(super) mod guard;
 mod job_behaviour;
 mod leases;
 pub mod newcomer;
@@ -78,6 +78,12 @@ impl Actors {
             // There must be at least one worker of each kind, or some jobs never finish.
             workers: numbers.map(|n| worker(n, rng, nodes)).collect(),
         }
+    }
+
+    /// Generates only the workers with these numbers.
+    pub(super) fn of_workers(numbers: &[u64], rng: &mut Rng, nodes: u64) -> Self {
+        let workers = numbers.iter().map(|number| worker(*number, rng, nodes)).collect();
+        Self { clients: Vec::new(), newcomers: Vec::new(), workers, watchers: Vec::new() }
     }
 
     /// Steps every actor and collects what to send. Clients start new calls only if `more` is set.

@@ -5,7 +5,7 @@ use crate::jobs::options::Options;
 use crate::jobs::resources::{MEMORY, Resource, Resources};
 
 /// The slots of the largest job.
-pub(super) const LARGE_SLOTS: u32 = 3;
+pub(in crate::sim) const LARGE_SLOTS: u32 = 3;
 
 /// Returns whether a worker fits every job. The first two workers together serve all jobs.
 pub(super) fn is_large(number: u64) -> bool {
@@ -36,6 +36,15 @@ pub(super) fn with_size(options: Options, draw: u8) -> Options {
         2 => (Some(LARGE_SLOTS), &[("gpu", 2), (MEMORY, 6 << 30)]),
         _ => return options,
     };
+    sized(options, slots, needs)
+}
+
+/// Gives a job these slots and needs.
+pub(in crate::sim) fn sized(
+    options: Options,
+    slots: Option<u32>,
+    needs: &[(&str, u64)],
+) -> Options {
     let need = needs.iter().map(|(name, amount)| ((*name).to_owned(), *amount)).collect();
     let setup = options.setup.as_deref().cloned().unwrap_or_default();
     Options { setup: Setup { slots, need, ..setup }.shared(), ..options }

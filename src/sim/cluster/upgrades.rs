@@ -18,8 +18,13 @@ impl World {
     pub(in crate::sim) fn start_on_old_version(&mut self) {
         let changes = |what: &What| matches!(what, What::Program { .. });
         if self.faults.iter().any(|fault| changes(&fault.what)) {
-            self.nodes.iter_mut().for_each(|node| node.level_max = Level::FIRST);
+            self.limit_level(Level::FIRST);
         }
+    }
+
+    /// Gives all nodes the version with this level. Call this method before they start.
+    pub(in crate::sim) fn limit_level(&mut self, level: Level) {
+        self.nodes.iter_mut().for_each(|node| node.level_max = level);
     }
 
     /// Restarts a node with another version.

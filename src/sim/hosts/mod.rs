@@ -18,13 +18,12 @@ use fastrand::Rng;
 use crate::queue::machine::Machine;
 use crate::replica::capacity::disk::DiskSpace;
 use crate::replica::input::Input;
-use crate::sim::event::Queue;
 use crate::sim::faults::Groups;
 use crate::sim::hosts::condition::Condition;
 use crate::sim::hosts::submitter::Submitter;
 use crate::sim::violation::Violation;
 use crate::sim::world::{BEGIN_MS, Plan, World, mix};
-use crate::types::{Millis, NodeId, Term};
+use crate::types::{Millis, Term};
 use crate::wire::health::Finding;
 
 /// The cluster forms and serves for this long before the condition begins.
@@ -57,14 +56,9 @@ impl Hosts {
     /// Returns `None` if the plan allows no condition.
     pub(super) fn new(plan: &Plan) -> Option<Self> {
         let mut rng = Rng::with_seed(mix(0x68_6f73_7473, plan.seed));
-        let mut world =
-            World::new(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
+        let world =
+            World::at_rest(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
         let condition = Condition::draw(plan.groups, world.plan.nodes, &mut rng)?;
-        // The ordinary clients and faults rest in a healed world.
-        (world.queue, world.healed_at, world.is_scaled) = (Queue::default(), Some(BEGIN_MS), true);
-        world.actors.allow_long_attempts(false);
-        world.nodes.iter_mut().for_each(|node| node.wall_ahead_ms = 0);
-        (1..=world.plan.nodes).for_each(|id| world.start_at(NodeId(id), BEGIN_MS));
         Some(Self { world, condition, submitter: Submitter::default(), rng })
     }
 
@@ -143,7 +137,7 @@ impl Hosts {
 
     /// Checks that the log time has not followed a step of the wall clocks.
     fn check_durations(&self) -> Result<(), Violation> {
-        match self.machine().map(Machine::now) {
+        match self.world.leader_machine().map(Machine::now) {
             Some(now) if now.since(Millis(self.world.now)) > CLOCK_ERROR_MS_MAX => {
                 Err("durations have ended early".into())
             }
@@ -156,17 +150,14 @@ impl Hosts {
         if now - self.submitter.accepted_at() > CLOCK_ERROR_MS_MAX {
             return Err("no job is accepted after the condition has ended".into());
         }
-        if self.machine().is_none_or(|it| it.wall().0.abs_diff(now) > 2 * CLOCK_ERROR_MS_MAX) {
+        let machine = self.world.leader_machine();
+        if machine.is_none_or(|it| it.wall().0.abs_diff(now) > 2 * CLOCK_ERROR_MS_MAX) {
             return Err("the cluster's time has not returned to the clocks".into());
         }
         match self.findings().iter().any(|finding| finding.is_problem) {
             true => Err("a problem remains after the condition has ended".into()),
             false => Ok(()),
         }
-    }
-
-    fn machine(&self) -> Option<&Machine> {
-        Some(self.world.replica(self.world.leader()?)?.machine())
     }
 
     fn term(&self) -> Option<Term> {

@@ -1,0 +1,145 @@
+//! Short workloads that lead a healthy cluster into situations that random clients rarely reach.
+//!
+//! Each scenario has its own cluster, so it does not affect the world that precedes it. A scenario
+//! only sends requests. The checks are those of every world.
+
+mod bulk_operations;
+mod crashing_job;
+mod reservation;
+
+use fastrand::Rng;
+
+use crate::jobs::job::{Body, NewJob};
+use crate::jobs::options::Options;
+use crate::queue::index::workers::WorkerState;
+use crate::queue::machine::Machine;
+use crate::sim::actors::Actors;
+use crate::sim::actors::guard::Script;
+use crate::sim::actors::worker::name;
+use crate::sim::checks::leases::LeaseCounts;
+use crate::sim::event::{Asker, Caller, EventKind};
+use crate::sim::faults::Groups;
+use crate::sim::violation::Violation;
+use crate::sim::world::{Plan, World, mix};
+use crate::types::{JobId, Level, Millis, QueueName};
+use crate::wire::message::{Reply, Request};
+
+/// The deadline for everything that a scenario waits for.
+const DEADLINE_MS: u64 = 30_000;
+
+/// The interval between checks of an awaited condition.
+const POLL_MS: u64 = 5;
+
+/// The number of a command worker that fits every job and has all tags.
+const LARGE_WORKER: u64 = 0;
+
+/// The number of a command worker that is built into a node, is small, and has no tags.
+const BUILT_IN_WORKER: u64 = 3;
+
+type Workload = fn(&mut Scenario) -> Result<(), Violation>;
+
+const WORKLOADS: [(&str, Workload); 3] = [
+    ("bulk operations", bulk_operations::run),
+    ("a reservation", reservation::run),
+    ("a crashing job", crashing_job::run),
+];
+
+/// Runs every scenario. Returns the hash of their events, and what the checks have counted.
+pub(super) fn run(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {
+    let mut seeds = Rng::with_seed(mix(0x7363_656e_6172_696f, plan.seed));
+    let (mut trace, mut counts) = (0, LeaseCounts::default());
+    for (name, workload) in WORKLOADS {
+        let plan = Plan { seed: seeds.u64(..), groups: Groups::NONE, ..plan.clone() };
+        let mut scenario = Scenario { world: World::at_rest(plan), rng: seeds.fork() };
+        workload(&mut scenario).map_err(|why| {
+            format!("{why}, in the scenario of {name}\n{}", scenario.world.describe())
+        })?;
+        trace = mix(trace, scenario.world.report.trace);
+        counts.add(scenario.world.lease_counts());
+    }
+    Ok((trace, counts))
+}
+
+/// A cluster without faults, and its only client.
+struct Scenario {
+    world: World,
+    rng: Rng,
+}
+
+impl Scenario {
+    /// Starts the nodes and the workers with these numbers, and waits until all are ready.
+    fn start(&mut self, level: Level, workers: &[u64]) -> Result<(), Violation> {
+        self.world.actors = Actors::of_workers(workers, &mut self.rng, self.world.plan.nodes);
+        self.world.limit_level(level);
+        self.wait_until("the cluster does not start", &|machine| {
+            let is_live = |number: &u64| {
+                machine.worker(&name(*number)).is_some_and(|it| it.state == WorkerState::Live)
+            };
+            machine.level() == level && workers.iter().all(is_live)
+        })
+    }
+
+    /// Lets time pass until the leader's state meets a condition.
+    fn wait_until(
+        &mut self,
+        otherwise: &str,
+        condition: &dyn Fn(&Machine) -> bool,
+    ) -> Result<(), Violation> {
+        let deadline = self.world.now + DEADLINE_MS;
+        while !self.world.leader_machine().is_some_and(condition) {
+            self.poll(deadline, otherwise)?;
+        }
+        Ok(())
+    }
+
+    /// Sends a request to the leader, and waits until it has succeeded.
+    fn call(&mut self, request: Request) -> Result<(), Violation> {
+        let (deadline, name) = (self.world.now + DEADLINE_MS, request.name());
+        let to = self.world.leader().ok_or("nobody leads")?;
+        let asker = Asker { caller: Caller::Submitter, corr: self.world.now };
+        self.world.later(1, EventKind::Ask { to, request: Box::new(request), asker });
+        loop {
+            self.poll(deadline, "a request gets no response")?;
+            match self.world.submitter_replies.pop() {
+                Some((_, Reply::Refused(why))) => return Err(format!("{name} fails: {why:?}")),
+                Some(_) => return Ok(()),
+                None => {}
+            }
+        }
+    }
+
+    fn poll(&mut self, deadline: u64, otherwise: &str) -> Result<(), Violation> {
+        if self.world.now >= deadline {
+            return Err(otherwise.into());
+        }
+        self.world.run_for(POLL_MS)
+    }
+
+    fn submit(&mut self, to: &str, body: Body, options: Options) -> Result<JobId, Violation> {
+        let id = JobId::new(Millis(self.world.now), self.rng.u128(..));
+        let job = NewJob { id, queue: queue(to), body, options: Options::shared(options) };
+        self.call(Request::SubmitJob(job)).map(|()| id)
+    }
+
+    /// Submits a command that runs for this long.
+    fn submit_sleep(&mut self, to: &str, ms: u64, options: Options) -> Result<JobId, Violation> {
+        self.submit(to, Script { runs_ms: ms, kills_guard: false }.body(), options)
+    }
+}
+
+fn queue(name: &str) -> QueueName {
+    QueueName::new(name).expect("letters are a name")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_bulk_operation_of_the_scenario_is_compared() {
+        for (seed, nodes) in [(1, 1), (2, 3), (3, 5)] {
+            let (_, counts) = run(&Plan { seed, nodes, groups: Groups::ALL, only: None }).unwrap();
+            assert_eq!(counts.bulk_comparisons, bulk_operations::ACTIONS.len() as u64);
+        }
+    }
+}
