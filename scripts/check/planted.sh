@@ -4,7 +4,6 @@
 # A check that was never seen to fail proves nothing. The bugs are listed in src/seeded_bugs.rs, and only builds with debug
 # assertions can have them. Each one must be caught by the simulator (`raftq sim --bug NAME`); where that sees
 # only that the rule is broken, the exhaustive model (tests/model) must see the harm that comes of it, and a row says so too.
-# A bug that is listed in unit_tests below must make that test fail instead.
 # Then the same worlds must pass without a bug. Exit code 1 if a bug was not caught or the clean program was.
 #
 # Each bug is first tried in the world that planted_seeds.txt lists for it. A change to the simulator or to the code that it
@@ -26,7 +25,7 @@ say() { printf '%s\n' "$*" >&2; }
 
 say "building ..."
 build=$logs/build
-if ! cargo test --profile "$profile" --locked --lib --test model --no-run \
+if ! cargo test --profile "$profile" --locked --test model --no-run \
     --message-format=json-render-diagnostics >"$build.json" 2>"$build.log"; then
     say "it does not build:"
     tail -n 40 "$build.log" >&2
@@ -34,7 +33,6 @@ if ! cargo test --profile "$profile" --locked --lib --test model --no-run \
 fi
 raftq=$target/${profile/#dev/debug}/raftq
 model=$(grep -o '"executable":"[^"]*/model-[^"]*"' "$build.json" | tail -n 1 | cut -d'"' -f4)
-unit=$(grep -o '"executable":"[^"]*/deps/raftq-[^"]*"' "$build.json" | tail -n 1 | cut -d'"' -f4)
 
 all=$(grep -oE '=> "[a-z-]+"' src/seeded_bugs.rs | cut -d'"' -f2)
 bugs=("$@")
@@ -46,15 +44,6 @@ done
 # The model of tests/model takes these over when the simulator did not see them, and the second ones in any case.
 model_bugs=" ack-before-sync vote-not-persisted old-term-commit commit-unverified truncate-without-conflict stale-read snapshot-without-term change-uncommitted "
 model_too=" old-term-commit change-uncommitted "
-
-# The simulator rarely produces the situation that these bugs need, so a unit test must fail instead.
-declare -A unit_tests=(
-    [bulk-in-list-order]=queue::apply::bulk::tests::result_equals_that_of_one_entry
-    [bulk-notifies-early]=queue::apply::bulk::tests::result_equals_that_of_one_entry
-    [neighbour-blamed]=worker::supervisor::tests::worker_blames_a_job_on_probation_only_if_the_cluster_cannot
-    [place-ignores-reservation]=queue::apply::resources::tests::reservation_leaves_the_rest_to_other_jobs_and_is_explained
-    [small-jobs-use-turn]=queue::apply::resources::tests::small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job
-)
 
 # Has the model search for a bug; says what it saw.
 in_model() {
@@ -85,10 +74,7 @@ search() {
     began=$(date +%s%N)
     rm -f "$logs/$bug.searched"
     : >"$logs/$bug.world"
-    if [ -n "${unit_tests[$bug]:-}" ]; then
-        RAFTQ_BUG=$bug "$unit" --exact "${unit_tests[$bug]}" >"$log" 2>&1 || true
-        if grep -q '^test result: FAILED' "$log"; then by='unit test' check=${unit_tests[$bug]}; fi
-    elif simulate "$bug" >"$log" 2>&1; then
+    if simulate "$bug" >"$log" 2>&1; then
         case $model_bugs in
         *" $bug "*) check=$(in_model "$bug") && by=model || check='NOT CAUGHT' ;;
         esac
