@@ -30,7 +30,7 @@ export class JobFailed extends Error {
   /** The job, with its `status`, `error` and `attempt`. */
   readonly job: JobInfo;
   /** In a chain or fan-in: the earlier step whose own failure made this job fail. */
-  declare readonly cause?: JobFailed;
+  declare cause?: JobFailed;
 
   constructor(job: JobInfo, cause?: JobFailed) {
     const outcome = job.status === 'cancelled' ? 'was cancelled' : 'failed';
