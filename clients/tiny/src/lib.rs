@@ -85,7 +85,7 @@ impl Client {
         }
     }
 
-    /// Repeats the request, unchanged, until it succeeds, fails for good or runs out of time (§13).
+    /// Repeats the request, unchanged, until it succeeds, gets a final error or times out (§13).
     fn call<T: Response>(&mut self, kind: u8, request: &Request) -> Result<T> {
         let is_write = matches!(request, Request::SubmitJob { .. } | Request::CancelJobs { .. });
         let frame = encode(kind, 1, request)?; // Only one request is in flight, so its corr is 1.
