@@ -77,7 +77,7 @@ fn tests_find_no_cluster_and_no_token() {
     };
 
     let list = "raftq --timeout 1s list";
-    assert!(stderr(TEST_BINARY, list, &[]).contains("no cluster was started"));
+    assert!(stderr(TEST_BINARY, list, &[]).contains("/no-cluster"));
     assert!(node.accept().is_err(), "the test has contacted the developer's cluster");
     let list_there = "raftq --timeout 1s --addrs $(cat .cluster/addrs) list";
     assert!(!stderr(TEST_BINARY, list_there, &home).contains("raftq/token"));
