@@ -86,6 +86,9 @@ class Run(Cluster):
         super().__init__(binary, nodes, flags=["--slots", "0"])
         self.runtime, self.programs = runtime, programs
         self.env |= runtime.env | {"RUST_LOG": "warn"}
+        if runtime.name == "python-process":
+            # Otherwise each of many processes may compile the package again.
+            self.env |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(self.folder)}
         self.jobs = {job["name"]: job for each in programs for job in each.get("jobs", [])}
         self.events, self.workers, self.current, self.submitted = [], [], None, 0
         path = self.folder / "events.jsonl"
