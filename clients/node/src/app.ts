@@ -45,7 +45,8 @@ export class App {
     this.#options = checked('new App', appOptions, options.APP);
     const { logger = { info: toStderr, warn: toStderr } } = this.#options;
     this.#registry = new Registry(new Monitor(logger));
-    this.#submitter = new Submitter(() => this.#backend(), this.#registry);
+    const { requestTimeout = REQUEST_MS_DEFAULT } = this.#options;
+    this.#submitter = new Submitter(() => this.#backend(), this.#registry, requestTimeout);
     if (this.#options.addrs !== undefined) findAddresses(this.#options.addrs);
   }
 

@@ -11,7 +11,7 @@ import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
 import { around } from './hooks.js';
 import { type IfStorable, fromJson, toJson } from './json.js';
 import { formatLog } from './log-format.js';
-import { META_VERSION, readInternal, visibleMeta } from './meta.js';
+import { META_VERSION, RELAY_TASK, readInternal, visibleMeta } from './meta.js';
 import type { FailedAttempt } from './monitor.js';
 import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
@@ -212,11 +212,17 @@ class Declined extends RetryAfter {
 
 type Served = Declaration & Required<Pick<Declaration, 'handler'>>;
 
+const RELAY: Served = {
+  name: RELAY_TASK, queue: '', defaults: {}, rules: {}, version: 1, discardResult: false,
+  group: undefined, unique: undefined, finalOn: undefined, parse: undefined, schema: undefined,
+  app: undefined, handler: (result: unknown) => result,
+};
+
 /** Returns the job's task, or throws unless this worker understands the job's metadata. */
 function taskOf(app: Registry, { meta = {} }: Assignment): Served {
   const { task: name, task_input: input = 'result' } = meta;
   if (name === undefined) throw new Final('the job names no task: submit it with --meta task=NAME');
-  const task = app.tasks.get(name);
+  const task = app.tasks.get(name) ?? (name === RELAY_TASK ? RELAY : undefined);
   if (!task?.handler) throw new Declined(`this worker does not know the task ${name}`);
   const version = readInternal(meta, META_VERSION) ?? '1';
   if (!(Number(version) <= task.version)) {

@@ -50,7 +50,14 @@ export interface NewJob extends CheckedSubmit {
   /** Prerequisites, in the order of their results. */
   after?: string[];
   /** The callback of the batch that this job joins. */
-  batch?: string;
+  batch?: string | undefined;
+}
+
+/** Identifies the job's group and unique key, within which submits keep their order. */
+export function orderKeys({ queue, group, unique }: NewJob): string[] {
+  const keys = group === undefined ? [] : [`${queue} group ${group}`];
+  if (unique !== undefined) keys.push(`${queue} unique ${unique}`);
+  return keys;
 }
 
 export interface Accepted {
@@ -65,6 +72,8 @@ export interface StoredJob {
   /** The unique key, with the task's name. */
   unique: string | undefined;
   after: string[];
+  /** The callback of the job's batch. */
+  batch: string | undefined;
   /** The job is the callback of a batch. */
   isBatch: boolean;
 }
@@ -121,7 +130,7 @@ export interface FailureWatch {
 export type JobAction = 'cancel' | 'retry' | 'restart' | 'run-now';
 
 export interface Backend {
-  /** Accepts all jobs or none. */
+  /** Accepts all jobs or none. Calls with one job keep their order within its `orderKeys`. */
   submit(jobs: NewJob[]): Promise<Accepted[]>;
   openBatch(callback: NewJob): Promise<Accepted>;
   closeBatch(id: string): Promise<void>;

@@ -4,7 +4,8 @@ import { checked, wrong } from './check.js';
 import type { Job } from './job.js';
 import type { Stored } from './json.js';
 import { SUBMIT, type SubmitOptions } from './options.js';
-import { type Step, type Submitter, newStep } from './submit.js';
+import type { Step } from './plan.js';
+import { type Submitter, newStep } from './submit.js';
 import type { Task } from './task.js';
 
 function pipe<R>(

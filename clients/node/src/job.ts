@@ -6,6 +6,7 @@ import {
 import { checked } from './check.js';
 import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
+import type { SubmittedGraph } from './flow-cancel.js';
 import { firstFailure, incompleteSteps } from './flow-inputs.js';
 import { fromJson } from './json.js';
 import { RESULT, RETRY, TIMER_MS_MAX } from './options.js';
@@ -35,14 +36,14 @@ export class Job<R = unknown> {
   readonly #backend: Backend;
   /** The task that the job must belong to, if the application supplied the id. */
   readonly #task: string | undefined;
-  /** The submit of a chain or fan-in returned this handle, so it stands for all of its jobs. */
-  readonly #isFlow: boolean;
+  /** Set if the submit of a chain or fan-in returned this handle, which stands for its jobs. */
+  readonly #flow: SubmittedGraph | undefined;
 
   /** @internal */
-  constructor(backend: Backend, id: string, created: boolean, task?: string, isFlow = false) {
+  constructor(backend: Backend, id: string, created: boolean, task?: string, flow?: SubmittedGraph) {
     this.#backend = backend;
     this.#task = task;
-    this.#isFlow = isFlow;
+    this.#flow = flow;
     this.id = id;
     this.created = created;
   }
@@ -104,11 +105,11 @@ export class Job<R = unknown> {
   /**
    * Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. The
    * handle from a flow's `submit()` also cancels the flow's other unfinished jobs, whatever it
-   * returns.
+   * returns, but not those that another live flow needs.
    */
   async cancel(): Promise<boolean> {
     await this.#checkTask();
-    await (this.#isFlow ? this.#actOnFlow('cancel') : this.#backend.act('cancel', [this.id]));
+    await (this.#flow?.cancel(this.id) ?? this.#backend.act('cancel', [this.id]));
     const { status } = await this.info();
     if (isFinished(status)) return status === 'cancelled';
     throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
@@ -121,7 +122,7 @@ export class Job<R = unknown> {
   async retry(options?: { restart?: boolean | undefined }): Promise<void> {
     const action = checked('job.retry', options, RETRY).restart ? 'restart' : 'retry';
     // If nothing can be retried, the cluster explains why below.
-    if (this.#isFlow && (await this.#actOnFlow(action)) > 0) return;
+    if (this.#flow && (await this.#actOnFlow(action)) > 0) return;
     const cause = await firstFailure(this.#backend, await this.#get()).catch(() => undefined);
     throwIfRejected(await this.#backend.act(action, [this.id]));
     if (!cause) return;

@@ -8,6 +8,9 @@ export const META_VERSION = 'raftq.version';
 /** The entry with the app's name, if the job is in the queue that all apps share. */
 export const META_APP = 'raftq.app';
 
+/** The built-in task that returns its argument. */
+export const RELAY_TASK = 'raftq.relay';
+
 /** Starts the package's values. Release 0.2.0 did not reserve the names, so apps may use them. */
 const MARKER = 'node:';
 

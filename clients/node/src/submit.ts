@@ -3,35 +3,22 @@
 import { type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type NewJob } from './backend.js';
 import { wrong } from './check.js';
 import { RaftqError } from './errors.js';
+import { SubmittedGraph } from './flow-cancel.js';
 import { type Submission, around } from './hooks.js';
-import { newJobId } from './ids.js';
 import { Job } from './job.js';
 import { toJson } from './json.js';
-import { META_APP, META_VERSION, internalValue, readInternal } from './meta.js';
+import { META_APP, META_VERSION, RELAY_TASK, internalValue, readInternal } from './meta.js';
 import {
   type CheckedSchedule, type CheckedSubmit, checkCombination, groupName, metaEntries, metaExcess,
   uniqueKey,
 } from './options.js';
+import { Plan, type Request, type Step } from './plan.js';
 import type { Declaration, Registry } from './registry.js';
 import { conform } from './schema.js';
-
-/** Maximum prerequisites of a job. A larger fan-in uses a batch. */
-const AFTER_MAX = 64;
-
-// The cluster accepts 1,024 jobs and 2 MiB atomically.
-const REQUEST_JOBS_MAX = 1024;
-const REQUEST_BYTES_MAX = 1536 << 10;
+import { SubmitOrder } from './submit-order.js';
 
 /** What a job can do without, in the order of dropping. The W3C allows it for these headers. */
 const OPTIONAL_META = ['baggage', 'tracestate'];
-
-/** A job without its id and prerequisites, so that a flow can be submitted more than once. */
-export interface Step {
-  task: string;
-  job: Omit<NewJob, 'id'> & { id?: string };
-  /** The steps whose results are this step's argument. */
-  from?: Step | Step[];
-}
 
 type Input = { value: unknown; name: string } | { from: Step | Step[] };
 
@@ -104,62 +91,6 @@ export function newCron(
   return { name, schedule, tz, missed, job };
 }
 
-type Request =
-  | { kind: 'submit'; jobs: NewJob[]; bytes?: number }
-  | { kind: 'open'; jobs: [NewJob] }
-  | { kind: 'close'; id: string; jobs: [] };
-
-/** The requests of one submit, in an order in which every job follows the jobs that it names. */
-class Plan {
-  readonly requests: Request[] = [];
-  /** The ids that no other submit can have used. */
-  readonly generated = new Set<string>();
-
-  /** Adds a step and the steps before it, and returns the step's id. */
-  add({ job: template, from }: Step, batch?: string): string {
-    const isBatch = Array.isArray(from) && from.length > AFTER_MAX;
-    if (isBatch && template.id !== undefined) {
-      throw new TypeError(`a fan-in of more than ${AFTER_MAX} jobs cannot have an \`id\``);
-    }
-    const after = from && !isBatch && [from].flat().map((step) => this.add(step));
-    if (after && new Set(after).size < after.length) {
-      throw new TypeError('two jobs of a fan-in have the same `id`: give each job its own');
-    }
-    const job: NewJob = Object.assign({}, template, { id: template.id ?? newJobId() });
-    if (template.id === undefined) this.generated.add(job.id);
-    if (after && after.length > 0) job.after = after;
-    if (batch !== undefined) job.batch = batch;
-    if (isBatch) {
-      this.requests.push({ kind: 'open', jobs: [job] });
-      for (const step of from) this.add(step, job.id);
-      this.requests.push({ kind: 'close', id: job.id, jobs: [] });
-    } else {
-      this.#append(job);
-    }
-    return job.id;
-  }
-
-  /** Returns all ids, each before the jobs that it waits for, so that no cancel releases a job. */
-  cancelOrder(): string[] {
-    return this.requests.flatMap((request) => {
-      // A callback is older than its members, but waits for them.
-      if (request.kind === 'open') return [];
-      return request.kind === 'close' ? [request.id] : request.jobs.map((job) => job.id);
-    }).reverse();
-  }
-
-  #append(job: NewJob): void {
-    const bytesOf = (value: unknown) => Buffer.byteLength(JSON.stringify(value));
-    const last = this.requests.at(-1);
-    if (last?.kind === 'submit' && last.jobs.length < REQUEST_JOBS_MAX) {
-      // The size of a request's first job matters only once there is a second.
-      last.bytes = (last.bytes ?? bytesOf(last.jobs)) + bytesOf(job);
-      if (last.bytes <= REQUEST_BYTES_MAX) return void last.jobs.push(job);
-    }
-    this.requests.push({ kind: 'submit', jobs: [job] });
-  }
-}
-
 function send(backend: Backend, request: Request): Promise<Accepted[]> {
   switch (request.kind) {
     case 'submit':
@@ -185,9 +116,11 @@ async function rollBack(backend: Backend, ids: string[], error: RaftqError): Pro
 export class Submitter {
   readonly backend: () => Backend;
   readonly #app: Registry;
+  readonly #order: SubmitOrder;
   readonly #dropped = new Set<string>();
 
-  constructor(backend: () => Backend, app: Registry) {
+  constructor(backend: () => Backend, app: Registry, requestMs: number) {
+    this.#order = new SubmitOrder(requestMs);
     this.backend = backend;
     this.#app = app;
   }
@@ -197,22 +130,28 @@ export class Submitter {
     const plan = new Plan();
     const ids = steps.map((step) => plan.add(step));
     const backend = this.backend();
-    const accepted = await this.#withHooks(plan, () => execute(backend, plan));
+    const jobs = [...plan.jobs.values()];
+    const accepted = await this.#order.run(
+      jobs,
+      (send) => this.#withHooks(jobs, send),
+      () => execute(backend, plan),
+    );
+    let graph: SubmittedGraph | undefined;
     return ids.map((planned, index) => {
       const { id, created } = accepted.get(planned) as Accepted;
-      return new Job(backend, id, created, undefined, steps[index]?.from !== undefined);
+      if (steps[index]?.from === undefined) return new Job(backend, id, created);
+      graph ??= new SubmittedGraph(backend, plan, ids, accepted);
+      return new Job(backend, id, created, undefined, graph);
     });
   }
 
-  #withHooks<T>(plan: Plan, action: () => Promise<T>): Promise<T> {
-    const tasks = new Set<string>();
-    for (const { jobs } of plan.requests) for (const job of jobs) tasks.add(job.meta.task ?? '');
+  #withHooks<T>(jobs: NewJob[], action: () => Promise<T>): Promise<T> {
+    const tasks = new Set(jobs.map((job) => job.meta.task ?? ''));
+    tasks.delete(RELAY_TASK);
     const submission: Submission = { tasks: [...tasks], meta: {} };
     return around(this.#app.submitHooks, submission, () => {
       const added = metaEntries(submission.meta, 'aroundSubmit: `meta`');
-      for (const { jobs } of plan.requests) {
-        for (const job of jobs) job.meta = this.#fitted({ ...added, ...job.meta });
-      }
+      for (const job of jobs) job.meta = this.#fitted({ ...added, ...job.meta });
       return action();
     });
   }
@@ -242,14 +181,49 @@ async function checkSameTask(backend: Backend, { id, meta }: NewJob): Promise<vo
   );
 }
 
+/** Returns the stored batches of those jobs that exist, but not in the batch that is planned. */
+async function otherBatches(backend: Backend, jobs: NewJob[]) {
+  const batches = new Map<string, string | undefined>();
+  await Promise.all(jobs.map(async ({ id, batch }) => {
+    // The caller reports the rejection of its request instead.
+    const stored = await backend.get(id).catch(() => undefined);
+    if (stored && stored.batch !== batch) batches.set(id, stored.batch);
+  }));
+  return batches;
+}
+
+/** Sends one request of a plan, and returns it with its outcomes. It may have to be replaced. */
+async function sendAt(backend: Backend, plan: Plan, position: number, sent: Set<string>) {
+  for (let isAdopted = false; ; isAdopted = true) {
+    const request = plan.requests[position] as Request;
+    for (const job of request.jobs) sent.add(job.id);
+    try {
+      return { request, outcomes: await send(backend, request) };
+    } catch (error) {
+      const isConflict = error instanceof RaftqError && error.code === 'ALREADY_EXISTS';
+      if (!isConflict || error.unknown || isAdopted) throw error;
+      const chosen = request.jobs.filter((job) => !plan.generated.has(job.id));
+      const batches = await otherBatches(backend, chosen);
+      if (batches.size === 0) throw error;
+      plan.adopt(position, batches);
+    }
+  }
+}
+
+/** The cluster's advice names the options of the command line. */
+function withOptionNames(message: string): string {
+  return message
+    .replace('--unique-until started', "`uniqueUntil: 'started'`")
+    .replace('`unique-for`', '`uniqueFor`');
+}
+
 /** Returns the outcomes by planned id. The holder of a unique key has another id. */
 async function execute(backend: Backend, plan: Plan): Promise<Map<string, Accepted>> {
   const accepted = new Map<string, Accepted>();
-  const sent: string[] = [];
+  const sent = new Set<string>();
   try {
-    for (const request of plan.requests) {
-      sent.push(...request.jobs.map((job) => job.id));
-      const outcomes = await send(backend, request);
+    for (let position = 0; position < plan.requests.length; position++) {
+      const { request, outcomes } = await sendAt(backend, plan, position, sent);
       const repeated: NewJob[] = [];
       for (const [index, job] of request.jobs.entries()) {
         const outcome = outcomes[index];
@@ -265,11 +239,11 @@ async function execute(backend: Backend, plan: Plan): Promise<Map<string, Accept
     return accepted;
   } catch (error) {
     if (!(error instanceof RaftqError)) throw error;
-    const sentIds = new Set(sent);
-    const ours = plan.cancelOrder().filter((id) => sentIds.has(id) && plan.generated.has(id));
-    const isPartial = accepted.size > 0 && (sent.length > 1 || ours.length > 0);
+    error.message = withOptionNames(error.message);
+    const ours = plan.cancelOrder().filter((id) => sent.has(id) && plan.generated.has(id));
+    const isPartial = accepted.size > 0 && (sent.size > 1 || ours.length > 0);
     const failure = isPartial ? await rollBack(backend, ours, error) : error;
-    failure.jobIds = sent;
+    failure.jobIds = [...sent];
     throw failure;
   }
 }

@@ -62,7 +62,8 @@ function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
 }
 
 function stored({ job, info, result, isBatch }: Entry): StoredJob {
-  return { info: { ...info }, result, unique: job.unique, after: job.after ?? [], isBatch };
+  const { unique, after = [], batch } = job;
+  return { info: { ...info }, result, unique, after, batch, isBatch };
 }
 
 /** Like a worker, stops waiting for a handler that still runs `killAfterMs` after its abort. */
@@ -122,7 +123,7 @@ export class MemoryQueue implements Backend, TestQueue {
 
   async submit(jobs: NewJob[]): Promise<Accepted[]> {
     await Promise.resolve();
-    const identity = (job: NewJob) => ({ ...job, meta: null });
+    const identity = (job: NewJob) => ({ ...job, batch: job.batch, meta: null });
     for (const job of jobs) {
       this.#grant(job);
       const known = this.#entries.get(job.id)?.job;
@@ -177,6 +178,7 @@ export class MemoryQueue implements Backend, TestQueue {
   async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
     await Promise.resolve();
     return ids.map((id) => {
+      if (action === 'cancel' && !this.#entries.has(id)) return `there is no job ${id}`;
       const entry = this.#find(id);
       const { status } = entry.info;
       const isRetry = action === 'retry' || action === 'restart';

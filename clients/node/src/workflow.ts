@@ -61,14 +61,22 @@ function firstFailure(jobs: Vertex[]): JobInfo | undefined {
 
 const nameOf = ({ task, queue }: JobInfo) => task ?? queue;
 
+function depthsOf(jobs: Vertex[]): Map<Vertex, number> {
+  const depths = new Map<Vertex, number>();
+  // A long chain would overflow the call stack.
+  const stack = jobs.toReversed();
+  for (let job; (job = stack.pop());) {
+    const unknown = job.inputs.filter((input) => !depths.has(input));
+    if (unknown.length > 0) for (const each of [job, ...unknown]) stack.push(each);
+    else depths.set(job, job.inputs.reduce((n, it) => Math.max(n, (depths.get(it) ?? 0) + 1), 0));
+  }
+  return depths;
+}
+
 /** Summarizes connected jobs, which are in the order of submission. */
 export function summarize(jobs: Vertex[]): Workflow {
-  const depths = new Map<Vertex, number>();
-  const depthOf = (job: Vertex): number => {
-    const depth = depths.get(job) ?? job.inputs.reduce((n, it) => Math.max(n, depthOf(it) + 1), 0);
-    depths.set(job, depth);
-    return depth;
-  };
+  const depths = depthsOf(jobs);
+  const depthOf = (job: Vertex) => depths.get(job) ?? 0;
   const keyOf = (job: Vertex) => `${depthOf(job)} ${nameOf(job.info)}`;
   const groups = new Map<string, [Vertex, ...Vertex[]]>();
   for (const job of jobs.toSorted((a, b) => depthOf(a) - depthOf(b))) {

@@ -3,12 +3,13 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
+import { test } from 'node:test';
 
 import {
-  type App, Final, type Job, JobFailed, type JobInfo, RetryAfter, type Schema, currentJob,
+  App, Final, type Job, JobFailed, type JobInfo, RetryAfter, type Schema, currentJob,
 } from 'raftq';
 
-import { latch } from './support.mjs';
+import { latch, quiet, work } from './support.mjs';
 
 /** Requires these keys to be numbers, and drops other keys, as Zod does. */
 export function numbers(...keys: string[]): Schema<Record<string, unknown>> {
@@ -29,6 +30,23 @@ export async function failure(job: Job): Promise<JobInfo> {
 
 /** Declares tasks in `queue`, and returns the checks to run once jobs are being served. */
 export type Case = (app: App, queue: string) => () => Promise<void>;
+
+/** Declares each case as one test with the test queue, and one with a worker on `RAFTQ_ADDRS`. */
+export function testBoth(cases: Record<string, Case>): void {
+  Object.entries(cases).forEach(([name, declare], index) => {
+    test(`test queue: ${name}`, () => {
+      const app = new App({ logger: quiet });
+      app.testing();
+      return declare(app, 'tasks')();
+    });
+    test(`node: ${name}`, (t) => {
+      const app = new App({ logger: quiet });
+      const check = declare(app, `case-${index}`);
+      work(t, app);
+      return check();
+    });
+  });
+}
 
 export const CASES: Record<string, Case> = {
   'a handler gets its argument, and its result and log are stored': (app, queue) => {

@@ -6,7 +6,7 @@ import { type TestContext, after, test } from 'node:test';
 
 import { Aborted, App, Final, RetryAfter, type RunningJob, currentJob } from 'raftq';
 
-import { type Case, failure } from './behaviour.mjs';
+import { type Case, failure, testBoth } from './behaviour.mjs';
 import { startRelay } from './relay.mjs';
 import { Cluster, latch, quiet, stopAll, until, work } from './support.mjs';
 
@@ -146,19 +146,7 @@ const CASES: Record<string, Case> = {
   },
 };
 
-Object.entries(CASES).forEach(([name, declare], index) => {
-  test(`test queue: ${name}`, () => {
-    const app = new App({ logger: quiet });
-    app.testing();
-    return declare(app, 'tasks')();
-  });
-  test(`node: ${name}`, (t) => {
-    const app = new App({ logger: quiet });
-    const check = declare(app, `case-${index}`);
-    work(t, app);
-    return check();
-  });
-});
+testBoth(CASES);
 
 test('progress restores the delays', async () => {
   const app = new App({ logger: quiet });

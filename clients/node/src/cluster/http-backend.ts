@@ -1,8 +1,8 @@
 // Submits and reads jobs through the HTTP API (docs/http.md).
 
-import type {
-  Accepted, Backend, Cron, FailureWatch, JobAction, JobFilter, NewJob, QueueCounts, StoredCron,
-  StoredJob,
+import {
+  type Accepted, type Backend, type Cron, type FailureWatch, type JobAction, type JobFilter,
+  type NewJob, type QueueCounts, type StoredCron, type StoredJob, orderKeys,
 } from '../backend.js';
 import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
@@ -71,7 +71,8 @@ export class HttpBackend implements Backend {
     const line = (job: NewJob) => jobLine(job, job.id);
     const [first] = jobs;
     if (first && jobs.length === 1) {
-      return this.#submits.submit(first.id, JSON.stringify(line(first))).then((it) => [it]);
+      const json = JSON.stringify(line(first));
+      return this.#submits.submit(first.id, json, orderKeys(first)).then((it) => [it]);
     }
     const body = { atomic: true, jobs: jobs.map(line) };
     type Results = { jobs: Accepted[] };

@@ -21,6 +21,7 @@ export interface JobBody {
   group?: string;
   unique?: string | null;
   after?: string[];
+  batch?: string | null;
   members?: object;
   meta?: Record<string, string>;
   progress?: { percent: number; note: string };
@@ -92,6 +93,7 @@ export function stored(job: JobBody): StoredJob {
     result: job.stdout_cut || job.stdout_base64 ? null : stdout,
     unique: job.unique ?? undefined,
     after: job.after ?? [],
+    batch: job.batch ?? undefined,
     isBatch: job.members !== undefined,
   };
 }

@@ -1,7 +1,8 @@
 // Merges concurrent submits of single jobs into few requests.
 //
 // A submit is sent at once if a request slot is free, so merging adds no delay. Each submit keeps
-// its own outcome and its own timeout.
+// its own outcome and its own timeout. Requests can overtake each other, so a submit is held back
+// while another request has a job of its group or unique key.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -31,6 +32,7 @@ const RETRY_MS = 100;
 interface Entry {
   id: string;
   json: string;
+  keys: string[];
   bytes: number;
   deadline: number;
   /** The latest rejection. If any try may have taken effect, its `unknown` is set. */
@@ -50,7 +52,11 @@ function record(entry: Entry, code: string, message: string, unknown = false): R
 export class SubmitQueue {
   readonly #transport: Transport;
   /** In order of their deadlines. */
-  readonly #queue: Entry[] = [];
+  #queue: Entry[] = [];
+  /** Entries that wait for a request with one of their keys. They are older than `#queue`. */
+  #held: Entry[] = [];
+  readonly #heldKeys = new Set<string>();
+  readonly #keysInFlight = new Set<string>();
   #queuedBytes = 0;
   #inFlight = 0;
 
@@ -59,40 +65,66 @@ export class SubmitQueue {
   }
 
   /** `json` is the job as a batch line, with its id. */
-  submit(id: string, json: string): Promise<Accepted> {
+  submit(id: string, json: string, keys: string[]): Promise<Accepted> {
     return new Promise((resolve, reject) => {
       const bytes = Buffer.byteLength(json);
       if (this.#queuedBytes + bytes + SUBMIT_BYTES > QUEUED_BYTES_MAX) {
-        const message = `${this.#queue.length} submits of this process are waiting, so the job ` +
-          'was not sent: await some submits before you start more';
+        const message = `${this.#queue.length + this.#held.length} submits of this process are ` +
+          'waiting, so the job was not sent: await some submits before you start more';
         throw new RaftqError('RESOURCE_EXHAUSTED', message);
       }
       this.#queuedBytes += bytes + SUBMIT_BYTES;
       const deadline = performance.now() + this.#transport.requestMs;
-      this.#queue.push({ id, json, bytes, deadline, resolve, reject });
+      this.#queue.push({ id, json, keys, bytes, deadline, resolve, reject });
       // Not a timer, which an application's tests may have replaced.
       if (this.#queue.length === 1) void Promise.resolve().then(() => this.#flush());
     });
   }
 
   #flush(): void {
-    while (this.#inFlight < IN_FLIGHT_MAX && this.#queue[0]) {
-      const latest = this.#queue[0].deadline + DEADLINE_SPREAD_MS;
-      let bytes = 0;
-      const end = this.#queue.findIndex((each, index) => {
-        bytes += each.bytes;
-        return index === BATCH_JOBS_MAX || bytes > BATCH_BYTES_MAX || each.deadline > latest;
-      });
-      const batch = this.#queue.splice(0, end < 0 ? Infinity : Math.max(1, end));
-      for (const entry of batch) this.#queuedBytes -= entry.bytes + SUBMIT_BYTES;
+    while (this.#inFlight < IN_FLIGHT_MAX) {
+      const batch = this.#takeBatch();
+      if (batch.length === 0) return;
+      const keys = batch.flatMap((entry) => entry.keys);
+      for (const key of keys) this.#keysInFlight.add(key);
       this.#inFlight++;
       void this.#deliver(batch).catch((error: unknown) => {
         for (const entry of batch) entry.reject(error);
       }).then(() => {
         this.#inFlight--;
+        this.#release(keys);
         this.#flush();
       });
     }
+  }
+
+  /** Removes the jobs for one request from the queue, and holds back those that must wait. */
+  #takeBatch(): Entry[] {
+    const batch: Entry[] = [];
+    let [bytes, taken] = [0, 0];
+    for (const entry of this.#queue) {
+      if (entry.keys.some((key) => this.#keysInFlight.has(key) || this.#heldKeys.has(key))) {
+        this.#held.push(entry);
+        for (const key of entry.keys) this.#heldKeys.add(key);
+      } else {
+        bytes += entry.bytes;
+        const isFull = batch.length === BATCH_JOBS_MAX || bytes > BATCH_BYTES_MAX;
+        if (batch[0] && (isFull || entry.deadline > batch[0].deadline + DEADLINE_SPREAD_MS)) break;
+        batch.push(entry);
+        this.#queuedBytes -= entry.bytes + SUBMIT_BYTES;
+      }
+      taken++;
+    }
+    this.#queue.splice(0, taken);
+    return batch;
+  }
+
+  #release(keys: string[]): void {
+    for (const key of keys) this.#keysInFlight.delete(key);
+    if (!keys.some((key) => this.#heldKeys.has(key))) return;
+    this.#queue = this.#held.concat(this.#queue);
+    this.#held = [];
+    this.#heldKeys.clear();
   }
 
   /** Settles every entry. */
@@ -119,6 +151,11 @@ export class SubmitQueue {
       await this.#deliver(batch.slice(0, batch.length >> 1));
       return this.#deliver(batch.slice(batch.length >> 1));
     }
+    const lastAccepted = new Map<string, number>();
+    for (const [index, result] of results.entries()) {
+      if ('code' in result) continue;
+      for (const key of batch[index]?.keys ?? []) lastAccepted.set(key, index);
+    }
     const again = batch.filter((entry, index) => {
       const result = results[index] ?? { code: 'INTERNAL', error: 'no result', unknown: true };
       if (!('code' in result)) {
@@ -126,8 +163,11 @@ export class SubmitQueue {
         return false;
       }
       const error = record(entry, result.code, result.error, result.unknown);
-      if (!isTemporary(error.code)) entry.reject(error);
-      return isTemporary(error.code);
+      // A retry would store this job after a later one, and could replace it.
+      const isOvertaken = entry.keys.some((key) => (lastAccepted.get(key) ?? 0) > index);
+      if (isTemporary(error.code) && !isOvertaken) return true;
+      entry.reject(error);
+      return false;
     });
     if (again.length === 0) return;
     await sleep(RETRY_MS);
