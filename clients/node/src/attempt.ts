@@ -1,7 +1,6 @@
 // Runs one attempt of a task: decodes its argument, calls its handler and judges the outcome.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { setMaxListeners } from 'node:events';
 import { inspect } from 'node:util';
 
 import { wrong } from './check.js';
@@ -16,6 +15,7 @@ import type { FailedAttempt } from './monitor.js';
 import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
+import { type Ending, type StepHost, StepScope } from './step-scope.js';
 
 /** The mean wait before another worker is asked, if this worker does not understand a job. */
 export const DECLINED_MS = 2000;
@@ -71,7 +71,8 @@ export interface RunningJob extends JobContext {
    * Runs `work` and saves its result, unless an earlier attempt has done so. Either way, returns
    * the value as it is decoded from JSON. An error is not saved. Needs cluster level 8.
    *
-   * A step runs **at least once**: if the worker dies before the save, the step runs again.
+   * A step runs **at least once**: if the worker dies before the save, the step runs again. If the
+   * handler ends first, the attempt waits up to `killAfter` for the step.
    *
    * @throws {Final} if the name was already used in this attempt, or if the value cannot be stored.
    */
@@ -136,14 +137,11 @@ export interface Uncaught {
 }
 
 /** Connects an attempt to the worker or the test queue that runs it. */
-export interface Host {
-  signal: AbortSignal;
-  /** Delivers a pending abort without waiting for the event loop. */
-  poll(): void;
+export interface Host extends StepHost {
   log(text: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
-  /** Called at the first use of a step or cursor. `signal` also aborts when the attempt ends. */
+  /** Called at the first use of a step or cursor. `signal` aborts when saves must stop. */
   checkpoints(signal: AbortSignal): CheckpointStore;
   /** Records a change of the assignment. */
   revised?(budget: RetryBudget): void;
@@ -153,7 +151,11 @@ export interface Host {
   uncaught?(error: Uncaught): boolean;
 }
 
-const current = new AsyncLocalStorage<{ context: RunningJob; host: Host }>();
+type Current = AsyncLocalStorage<{ context: RunningJob; host: Host }>;
+
+// All copies of the package in a process share the storage.
+const globals = globalThis as Record<symbol, Current | undefined>;
+const current = (globals[Symbol.for('raftq.current')] ??= new AsyncLocalStorage());
 
 /**
  * Returns the attempt on whose behalf the calling code runs, for example in a logger. For steps and
@@ -256,31 +258,39 @@ export async function whyDeclined(
   return undefined;
 }
 
-/** Most attempts use no checkpoints, so `end` and all that depends on it are created on demand. */
+/** Most attempts use no checkpoints, so their scope is created on demand. */
 interface Lifetime {
   isOver: boolean;
-  end?: () => void;
+  scope?: StepScope;
+  /** The attempt has aborted a step that outlasted the handler. The handler's outcome stands. */
+  hasAbandonedStep?: boolean;
+}
+
+/** Runs `action`, and then waits for the steps that it has left behind. */
+async function withSteps<T>(life: Lifetime, host: Host, action: () => Promise<T>): Promise<T> {
+  let ending: Ending = 'threw';
+  try {
+    const result = await action();
+    ending = 'returned';
+    return result;
+  } finally {
+    const reason = life.scope && (await life.scope.settle(ending));
+    if (reason) {
+      life.hasAbandonedStep = true;
+      host.log(`[raftq: ${reason.message}]\n`);
+    }
+  }
 }
 
 function newCheckpoints(job: Assignment, host: Host, life: Lifetime, restored: () => void) {
-  const stop = new AbortController();
-  // Parallel steps each add a listener.
-  setMaxListeners(0, stop.signal);
-  const forward = () => stop.abort(host.signal.reason);
-  life.end = () => stop.abort(new Error('the attempt has ended: await every step and save'));
-  if (host.signal.aborted) forward();
-  else if (life.isOver) life.end();
-  else host.signal.addEventListener('abort', forward);
+  const scope = (life.scope = new StepScope(host, job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT));
+  if (life.isOver) scope.end();
   const revise = (retries_left: number, forgiven: number) => {
     if (retries_left === job.retries_left && forgiven === job.forgiven) return;
     Object.assign(job, { retries_left, forgiven });
     host.revised?.({ retries_left, forgiven });
   };
-  return new Checkpoints(host.checkpoints(stop.signal), {
-    checkRunning: () => {
-      host.poll();
-      stop.signal.throwIfAborted();
-    },
+  return new Checkpoints(host.checkpoints(scope.signal), scope, {
     loaded: (saved) => revise(job.retries_left, Math.max(1, ...saved.map((it) => it.attempt)) - 1),
     progressed: () => {
       revise(job.retries, job.attempt - 1);
@@ -405,9 +415,11 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
   try {
     const served = (task = taskOf(app, job));
     const context = newContext(job, served.name, host, life);
-    const run = () => callHandler(served, job, context, host);
-    const output = await current.run({ context, host }, () => around(app.runHooks, context, run));
-    return { output };
+    const handle = () => withSteps(life, host, () => callHandler(served, job, context, host));
+    // The hooks enclose the handler's steps, and can also start their own.
+    const hooked = () => withSteps(life, host, () => around(app.runHooks, context, handle));
+    const run = app.runHooks.length > 0 ? hooked : handle;
+    return { output: await current.run({ context, host }, run) };
   } catch (error) {
     let outcome: Outcome;
     try {
@@ -416,12 +428,12 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
       outcome = { error: 'the handler threw a value that cannot be printed' };
     }
     // The code that aborted the attempt reports the reason.
-    if (!host.signal.aborted && isFailure(job, outcome)) {
+    if ((life.hasAbandonedStep ?? !host.signal.aborted) && isFailure(job, outcome)) {
       app.monitor.notify(error, failedAttempt(job, outcome));
     }
     return outcome;
   } finally {
     life.isOver = true;
-    life.end?.();
+    life.scope?.end();
   }
 }

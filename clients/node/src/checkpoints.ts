@@ -3,6 +3,7 @@
 import { handlerFunction, text } from './check.js';
 import { Final, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
+import { type StepScope, nextTurn } from './step-scope.js';
 
 const VALUE_BYTES_MAX = 64 << 10;
 
@@ -37,14 +38,13 @@ export interface Checkpoint extends CheckpointWrite {
 
 /** Where an attempt's checkpoints are kept. */
 export interface CheckpointStore {
+  /** Returns the checkpoints in the order of their first saves. */
   read(): Promise<Checkpoint[]>;
   save(write: CheckpointWrite): Promise<void>;
 }
 
 /** What the checkpoints need from their attempt. */
 export interface Owner {
-  /** Throws if the attempt was aborted or has ended. */
-  checkRunning(): void;
   /** Receives the checkpoints of earlier attempts. */
   loaded(saved: Checkpoint[]): void;
   /** A new step or a changed cursor has restored the job's retries. */
@@ -73,42 +73,38 @@ function decode(what: string, json: string): unknown {
   return orFinal(() => fromJson(json), `cannot read ${what} as JSON: `);
 }
 
+/** A checkpoint of an earlier attempt, with its position in the order of the saves. */
+type Earlier = Checkpoint & { position: number };
+
 /** The steps and cursors of one attempt. */
 export class Checkpoints {
   readonly #store: CheckpointStore;
+  readonly #scope: StepScope;
   readonly #owner: Owner;
   /** The names of this attempt's cursors, and of its running and finished steps. */
   readonly #used = new Set<string>();
   /** What earlier attempts have saved. It is read at the first use. */
-  #earlier: Promise<Map<string, Checkpoint>> | undefined;
+  #earlier: Promise<Map<string, Earlier>> | undefined;
+  /** The steps that wait to return their values, so that a race has the same winner again. */
+  readonly #returning: { position: number; resolve: () => void }[] = [];
 
-  constructor(store: CheckpointStore, owner: Owner) {
+  constructor(store: CheckpointStore, scope: StepScope, owner: Owner) {
     this.#store = store;
+    this.#scope = scope;
     this.#owner = owner;
   }
 
   async step(name: string, work: unknown): Promise<unknown> {
     const run = orFinal(() => handlerFunction(work, 'job.step: `work`'));
-    const earlier = await this.#claim('step', name);
-    const what = label('step', name);
-    if (earlier) return decode(what, earlier.value);
-    const started = performance.now();
-    let value: string;
-    try {
-      // An earlier step may have blocked the event loop since the claim.
-      this.#owner.checkRunning();
-      value = encode(what, await run());
-    } catch (error) {
-      this.#used.delete(name);
-      throw error;
-    }
-    const durationMs = Math.round(performance.now() - started);
-    await this.#save({ name, kind: 'step', value, durationMs }, true);
-    return decode(what, value);
+    this.#scope.checkOpen();
+    const value = await this.#scope.track(() => this.#stepValue(name, run));
+    return decode(label('step', name), value ?? (await this.#scope.interrupt()));
   }
 
   async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
+    const scope = this.#scope;
     const earlier = await this.#claim('cursor', name);
+    if (scope.mustInterrupt()) await scope.interrupt();
     const what = label('cursor', name);
     let [last, version] = [earlier?.value, earlier?.version ?? 0];
     let previous: Promise<unknown> = Promise.resolve();
@@ -116,6 +112,7 @@ export class Checkpoints {
       value: decode(what, last ?? encode(what, initial)),
       save: async (given: unknown) => {
         const value = encode(what, given);
+        scope.checkSavable();
         // The cluster rejects a save that a later one has overtaken.
         const saving = previous.then(async () => {
           await this.#save({ name, kind: 'cursor', value, version: ++version }, value !== last);
@@ -123,21 +120,63 @@ export class Checkpoints {
           cursor.value = decode(what, value);
         });
         previous = saving.catch(() => undefined);
-        return saving;
+        await scope.track(() => saving.then(() => scope.checkMayContinue()));
+        if (scope.mustInterrupt()) await scope.interrupt();
       },
     };
     return cursor;
   }
 
+  /** Returns a step's value as JSON, or nothing if the worker stops before the step. */
+  async #stepValue(name: string, run: () => unknown): Promise<string | undefined> {
+    const earlier = await this.#claim('step', name);
+    if (earlier) {
+      await this.#inOrder(earlier.position);
+      return earlier.value;
+    }
+    const started = performance.now();
+    let value: string;
+    try {
+      // An earlier step may have blocked the event loop since the claim.
+      this.#scope.checkRunning();
+      if (this.#scope.mustInterrupt()) return undefined;
+      value = encode(label('step', name), await this.#scope.runStep(run));
+    } catch (error) {
+      this.#used.delete(name);
+      throw error;
+    }
+    const durationMs = Math.round(performance.now() - started);
+    await this.#save({ name, kind: 'step', value, durationMs }, true);
+    if (this.#returning.length > 0) await this.#inOrder(Infinity);
+    this.#scope.checkRunning();
+    return value;
+  }
+
+  /** Resolves one caller per turn, so that each branch reaches its next step before the others. */
+  #inOrder(position: number): Promise<void> {
+    return new Promise((resolve) => {
+      const index = this.#returning.findLastIndex((each) => each.position <= position) + 1;
+      this.#returning.splice(index, 0, { position, resolve });
+      if (this.#returning.length === 1) void this.#returnAll();
+    });
+  }
+
+  async #returnAll(): Promise<void> {
+    do {
+      await nextTurn();
+      this.#returning.shift()?.resolve();
+    } while (this.#returning.length > 0);
+  }
+
   /** Marks a name as used, and returns what an earlier attempt has saved under it. */
-  async #claim(kind: CheckpointWrite['kind'], name: string): Promise<Checkpoint | undefined> {
+  async #claim(kind: CheckpointWrite['kind'], name: string): Promise<Earlier | undefined> {
     orFinal(() => checkName(name, `job.${kind}: \`name\``));
     this.#earlier ??= this.#store.read().then((saved) => {
       this.#owner.loaded(saved);
-      return new Map(saved.map((each) => [each.name, each]));
+      return new Map(saved.map((each, position) => [each.name, { ...each, position }]));
     });
     const earlier = (await this.#earlier).get(name);
-    this.#owner.checkRunning();
+    this.#scope.checkRunning();
     if (earlier && earlier.kind !== kind) {
       throw new Final(
         `${JSON.stringify(name)} was saved as a ${earlier.kind}: use another name, or discard ` +
@@ -155,7 +194,7 @@ export class Checkpoints {
   }
 
   async #save(write: CheckpointWrite, isProgress: boolean): Promise<void> {
-    this.#owner.checkRunning();
+    this.#scope.signal.throwIfAborted();
     await this.#store.save(write);
     if (isProgress) this.#owner.progressed();
   }

@@ -1,5 +1,6 @@
 // An in-memory queue with its own clock, for testing tasks without a cluster.
 
+import { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 
@@ -54,7 +55,7 @@ interface Entry extends Vertex {
   failures: number;
   retryAfters: number;
   checkpoints: Map<string, Checkpoint>;
-  abort?: AbortController;
+  abort?: AbortController | undefined;
 }
 
 function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
@@ -89,6 +90,8 @@ export class MemoryQueue implements Backend, TestQueue {
   readonly #paused = new Set<string>();
   readonly #crons = new Map<string, Cron>();
   readonly #watches: FailureWatch[] = [];
+  /** Every attempt starts in the context of `app.testing()`, whichever code runs the queue. */
+  readonly #inContext = AsyncLocalStorage.snapshot();
   #nowMs = Date.now();
   #fence = 0;
   #finishes = 0;
@@ -351,7 +354,7 @@ export class MemoryQueue implements Backend, TestQueue {
       this.#nowMs = Math.max(this.#nowMs, entry.dueMs);
       const failed = entry.inputs.find(({ info }) => info.status !== 'completed')?.info;
       if (failed) this.#finish(entry, 'failed', `prerequisite ${failed.id} is ${failed.status}`);
-      else await this.#attempt(entry);
+      else await this.#inContext(() => AsyncResource.bind(() => this.#attempt(entry))());
       if (entry.info.status !== 'failed') continue;
       for (const watch of this.#watches) {
         const { queue, signal } = watch;
@@ -364,17 +367,21 @@ export class MemoryQueue implements Backend, TestQueue {
   async #attempt(entry: Entry): Promise<void> {
     const { job, info } = entry;
     Object.assign(info, { status: 'running', attempt: ++entry.runs, startedAt: this.now });
+    const killAfterMs = job.killAfter ?? KILL_AFTER_MS_DEFAULT;
     const assignment: Assignment = {
       id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
       payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
       retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
       slots: job.slots ?? 1, resources: this.#grant(job),
-      has_checkpoints: entry.checkpoints.size > 0,
+      has_checkpoints: entry.checkpoints.size > 0, kill_after_ms: killAfterMs,
     };
     const abort = (entry.abort = new AbortController());
     const deadline = performance.now() + (job.timeout ?? Infinity);
-    const expire = () => abort.abort(new Aborted('timeout', timeoutMessage(assignment)));
+    let timeout: Aborted | undefined;
+    const expire = () => {
+      abort.abort((timeout ??= new Aborted('timeout', timeoutMessage(assignment))));
+    };
     const poll = () => {
       if (performance.now() >= deadline) expire();
     };
@@ -383,6 +390,7 @@ export class MemoryQueue implements Backend, TestQueue {
     const running = runAttempt(this.#app, assignment, {
       signal: abort.signal,
       poll,
+      abort: (reason) => abort.abort(reason),
       log: (text) => log.append(text),
       progress: (percent, note) => (info.progress = { percent, note }),
       inputs: () => Promise.resolve(entry.inputs.map(({ info: { id, status }, result }) => (
@@ -393,16 +401,15 @@ export class MemoryQueue implements Backend, TestQueue {
         save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
       }),
     });
-    const killAfterMs = job.killAfter ?? KILL_AFTER_MS_DEFAULT;
     const outcome = await unlessStuck(running, abort.signal, killAfterMs);
     clearTimeout(timer);
     poll();
     info.logs = log.text(DATA_BYTES_MAX);
+    if (entry.abort !== abort) return;
+    entry.abort = undefined;
     if (info.status !== 'running') return;
-    if (abort.signal.aborted) {
-      this.#app.monitor.notify(abort.signal.reason, failedAttempt(assignment));
-    }
-    this.#settle(entry, abort.signal.aborted ? { error: timeoutMessage(assignment) } : outcome);
+    if (timeout) this.#app.monitor.notify(timeout, failedAttempt(assignment));
+    this.#settle(entry, timeout ? { error: timeout.message } : outcome);
   }
 
   #save(entry: Entry, write: CheckpointWrite): void {

@@ -33,6 +33,13 @@ export const hang = app.task('hang', {
   block(Infinity);
 });
 
+/** The first job signals its own worker while it blocks the event loop. */
+export const signalSelf = app.task('signal-self', { queue: 'burst' }, (n: number) => {
+  console.log(`job ${n} started`);
+  if (n === 0) process.kill(process.pid, 'SIGTERM');
+  block(100);
+});
+
 async function untilExists(file: string, job: JobContext): Promise<number> {
   console.log(`started ${file}`);
   job.signal.addEventListener('abort', () => console.log(`aborted: ${String(job.signal.reason)}`));

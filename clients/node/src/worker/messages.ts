@@ -40,6 +40,8 @@ export type ToProtocol =
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'revised'; key: string; budget: RetryBudget }
   | { type: 'finished'; key: string; outcome: Outcome }
+  /** The attempt ends between two steps, because the worker is stopping. */
+  | { type: 'interrupted'; key: string; message: string }
   | { type: 'uncaught'; key: string; message: string }
   /** `hasSuspects`: the process must exit after an error that any running job may have caused. */
   | { type: 'stop'; graceMs: number; hasSuspects?: boolean };

@@ -149,6 +149,8 @@ export class Protocol {
         return this.#attempts.revised(message.key, message.budget);
       case 'finished':
         return this.#attempts.finished(message.key, message.outcome);
+      case 'interrupted':
+        return this.#attempts.abort(message.key, 'shutdown', message.message);
       case 'uncaught':
         return this.#attempts.uncaught(message.key, message.message);
       case 'stop':

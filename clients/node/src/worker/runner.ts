@@ -1,5 +1,6 @@
 // The application's side of a worker: starts the protocol thread, and runs handlers for it.
 
+import { AsyncResource } from 'node:async_hooks';
 import { randomBytes } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { hostname } from 'node:os';
@@ -21,6 +22,7 @@ import {
   PULSE_MS, type Settings, type ThreadData, type ToProtocol, type ToRunner,
 } from './messages.js';
 import { Outbox } from './outbox.js';
+import { StartQueue } from './start-queue.js';
 import { protect } from './uncaught.js';
 
 const SLOTS_DEFAULT = 10;
@@ -66,6 +68,12 @@ class Runner {
   readonly #channel = new MessageChannel();
   readonly #aborts = new Map<string, AbortController>();
   readonly #warnings = new Set<string>();
+  readonly #starts = new StartQueue();
+  /** Handlers call `#poll`, and their context must not reach the code of other attempts. */
+  readonly #context = new AsyncResource('raftq.worker');
+  #isStopping = false;
+  /** The process exits after an error that any running job may have caused. */
+  #hasSuspects = false;
   #isPulseScheduled = false;
   #finish: (error?: Error) => void = () => undefined;
 
@@ -78,6 +86,12 @@ class Runner {
 
   send(message: ToProtocol): void {
     this.#channel.port1.postMessage(message);
+  }
+
+  stop(graceMs: number, hasSuspects = false): void {
+    this.#isStopping = true;
+    this.#hasSuspects ||= hasSuspects;
+    this.send({ type: 'stop', graceMs, hasSuspects });
   }
 
   async run(settings: Settings): Promise<void> {
@@ -107,7 +121,7 @@ class Runner {
         for (const job of message.jobs) {
           const [key, abort] = [String(job.fence), new AbortController()];
           this.#aborts.set(key, abort);
-          setImmediate(() => void this.#attempt(key, job, abort.signal));
+          this.#starts.add(() => void this.#attempt(key, job, abort));
         }
         break;
       case 'abort':
@@ -138,13 +152,13 @@ class Runner {
     for (;;) {
       const received = receiveMessageOnPort(this.#channel.port1);
       if (!received) return;
-      this.#receive(received.message as ToRunner);
+      this.#context.runInAsyncScope(() => this.#receive(received.message as ToRunner));
     }
   }
 
-  async #attempt(key: string, job: Assignment, signal: AbortSignal): Promise<void> {
+  async #attempt(key: string, job: Assignment, abort: AbortController): Promise<void> {
     this.#poll();
-    const outcome = signal.aborted ? { error: 'not started' } : await this.#run(key, job, signal);
+    const outcome = this.#unstarted(abort.signal) ?? (await this.#run(key, job, abort));
     this.#aborts.delete(key);
     this.send({ type: 'finished', key, outcome });
     // By the next turn, Node.js has raised the rejections that the handler has left behind.
@@ -156,7 +170,14 @@ class Runner {
     });
   }
 
-  async #run(key: string, job: Assignment, signal: AbortSignal): Promise<Outcome> {
+  /** Returns an outcome if the handler must not start. */
+  #unstarted(signal: AbortSignal): Outcome | undefined {
+    if (this.#isStopping) return { error: 'its worker was stopped' };
+    return signal.aborted ? { error: 'not started' } : undefined;
+  }
+
+  async #run(key: string, job: Assignment, abort: AbortController): Promise<Outcome> {
+    const { signal } = abort;
     const inputs = () => this.#inputs(job, signal);
     // Asking for a retry would fail this job, so it waits here and is returned as unstarted.
     const reason = job.at_most_once && (await whyDeclined(this.#app, job, inputs));
@@ -165,13 +186,22 @@ class Runner {
       await sleep(DECLINED_MS, undefined, { signal }).catch(() => undefined);
       return { error: reason };
     }
-    if (signal.aborted) return { error: 'not started' };
+    const unstarted = this.#unstarted(signal);
+    if (unstarted) return unstarted;
     this.#noteOtherApp(job);
     this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
     const outcome = await runAttempt(this.#app, job, {
       signal,
       poll: () => this.#poll(),
+      abort: (reason) => {
+        const { why, message } = reason;
+        if (why === 'shutdown') this.send({ type: 'interrupted', key, message });
+        else this.#app.monitor.warn(`${label(job)}: ${message}`);
+        abort.abort(reason);
+      },
+      // A requeue would fail an at-most-once job, and would let a suspect crash workers for free.
+      isStopping: () => this.#isStopping && !this.#hasSuspects && !job.at_most_once,
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
@@ -290,20 +320,20 @@ export async function work(
     void app.monitor.guard('onState', () => options.onState?.(state));
   };
   const runner = new Runner(app, connection, onState);
-  const stop = () => runner.send({ type: 'stop', graceMs: grace });
+  const stop = () => runner.stop(grace);
   let firstSignalAt: number | undefined;
   // A second signal skips the rest of the grace period.
   const onSignal = () => {
     firstSignalAt ??= performance.now();
     const isSecond = performance.now() - firstSignalAt >= REPEATED_SIGNAL_MS;
-    runner.send({ type: 'stop', graceMs: isSecond ? 0 : grace });
+    runner.stop(isSecond ? 0 : grace);
   };
   const names = options.handleSignals === false ? [] : ['SIGTERM', 'SIGINT'];
   for (const each of names) process.on(each, onSignal);
   signal?.addEventListener('abort', stop);
   const release = protect((hasSuspects, unreported) => {
     if (unreported) app.monitor.notify(unreported.error);
-    runner.send({ type: 'stop', graceMs: grace, hasSuspects });
+    runner.stop(grace, hasSuspects);
   });
   try {
     onState('connecting');

@@ -1,0 +1,228 @@
+// Keeps an attempt's steps inside the attempt: decides when one may start, and waits for them.
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { setMaxListeners } from 'node:events';
+import * as timers from 'node:timers/promises';
+
+import { Aborted } from './errors.js';
+
+/** What the steps need from the worker or the test queue. */
+export interface StepHost {
+  signal: AbortSignal;
+  /** Delivers a pending abort without waiting for the event loop. */
+  poll(): void;
+  /** Aborts `signal`. After `shutdown`, the job is requeued. Otherwise its outcome stands. */
+  abort(reason: Aborted): void;
+  /** Returns whether the attempt should end before its next step, because the worker stops. */
+  isStopping?(): boolean;
+}
+
+/** How a handler has ended. */
+export type Ending = 'returned' | 'threw';
+
+/** A step's function, or the handler's code outside of its steps. */
+interface Frame {
+  scope: StepScope;
+  isRunningStep: boolean;
+  /** The code could have noticed an abort, so what it returns afterwards may be incomplete. */
+  mayKnowAbort: boolean;
+}
+
+/** Taken now, because an application's tests may replace the timers. */
+export const nextTurn = timers.setImmediate;
+
+const frames = new AsyncLocalStorage<Frame>();
+
+const ended = () => new Error('the attempt has ended: await every step and save');
+
+/** Calls `note` whenever code reads the signal's state or subscribes to it. */
+function observe(signal: AbortSignal, note: () => void): void {
+  const { prototype } = AbortSignal;
+  const isAborted = () => Reflect.get(prototype, 'aborted', signal);
+  const method = (value: unknown) => ({ value, configurable: true, writable: true });
+  Object.defineProperties(signal, {
+    aborted: {
+      configurable: true,
+      // A false value counts too, because `AbortSignal.any()` leaves no other trace.
+      get: () => {
+        note();
+        return isAborted();
+      },
+    },
+    addEventListener: method((...values: Parameters<AbortSignal['addEventListener']>) => {
+      note();
+      prototype.addEventListener.apply(signal, values);
+    }),
+    throwIfAborted: method(() => {
+      if (!isAborted()) return;
+      note();
+      throw signal.reason;
+    }),
+  });
+}
+
+export class StepScope {
+  readonly #host: StepHost;
+  readonly #killAfterMs: number;
+  readonly #storing = new AbortController();
+  readonly #handler: Frame = { scope: this, isRunningStep: false, mayKnowAbort: false };
+  /** The number of steps and saves that have been called, and have not settled. */
+  #active = 0;
+  /** Calls that wait for `#active` to reach 0, or for an abort. */
+  readonly #waiters = new Set<() => void>();
+  #isAborted: boolean;
+  /** Set while the attempt waits for the steps that its handler has left behind. */
+  #ending: Ending | undefined;
+  #isOver = false;
+  #killTimer: NodeJS.Timeout | undefined;
+
+  constructor(host: StepHost, killAfterMs: number) {
+    this.#host = host;
+    this.#killAfterMs = killAfterMs;
+    // Parallel steps each add a listener.
+    setMaxListeners(0, this.#storing.signal);
+    this.#isAborted = host.signal.aborted;
+    if (this.#isAborted) this.#storing.abort(host.signal.reason);
+    else host.signal.addEventListener('abort', () => this.#onAbort());
+    observe(host.signal, () => (this.#frame().mayKnowAbort = true));
+  }
+
+  /** Aborts once nothing can be read or saved any more. */
+  get signal(): AbortSignal {
+    return this.#storing.signal;
+  }
+
+  /** Throws if the attempt was aborted or has ended. */
+  checkRunning(): void {
+    this.#host.poll();
+    if (this.#isAborted) this.#host.signal.throwIfAborted();
+    this.signal.throwIfAborted();
+  }
+
+  /** Throws if the handler has ended, unless the caller is a step that is still running. */
+  checkOpen(): void {
+    if (!this.#ending || this.#frame().isRunningStep) return;
+    this.checkRunning();
+    throw ended();
+  }
+
+  /** Like `checkRunning`, and also stops a parallel branch once the handler has failed. */
+  checkMayContinue(): void {
+    this.checkRunning();
+    if (this.#ending === 'threw') this.checkOpen();
+  }
+
+  /** Throws unless the caller's value can be saved. That is still possible after an abort. */
+  checkSavable(): void {
+    this.#host.poll();
+    if (this.#frame().mayKnowAbort || this.signal.aborted) this.checkRunning();
+  }
+
+  /** Makes the attempt wait for `action`. The returned promise's rejection stays unhandled. */
+  async track<T>(action: () => Promise<T>): Promise<T> {
+    this.#active++;
+    try {
+      return await action();
+    } catch (error) {
+      if (this.#isAborted) this.#frame().mayKnowAbort = true;
+      throw error;
+    } finally {
+      if (--this.#active === 0) this.#wake();
+    }
+  }
+
+  /** Runs a step's function, and checks that its result can be saved. */
+  runStep(work: () => unknown): Promise<unknown> {
+    const frame = { scope: this, isRunningStep: true, mayKnowAbort: false };
+    return frames.run(frame, async () => {
+      try {
+        const result = await work();
+        this.checkSavable();
+        return result;
+      } finally {
+        frame.isRunningStep = false;
+      }
+    });
+  }
+
+  /** Returns whether the caller is between two steps, and must call `interrupt`. */
+  mustInterrupt(): boolean {
+    if (this.#ending !== undefined || this.#isOver) return false;
+    return this.#host.isStopping?.() === true && !this.#frame().isRunningStep;
+  }
+
+  /** Lets the parallel steps finish, and then ends the attempt so that its job is requeued. */
+  async interrupt(): Promise<never> {
+    while (!this.#isIdle() && !this.#isAborted) await this.#changed();
+    // A failure stands, but the job must not complete without this step.
+    if (this.#ending === 'threw' || this.#isOver) throw ended();
+    this.#host.abort(new Aborted('shutdown', 'the worker is shutting down'));
+    throw this.#host.signal.reason;
+  }
+
+  /**
+   * Rejects new steps while it waits for the running ones. After `killAfterMs`, gives up on them,
+   * and returns the error with which it has aborted the attempt.
+   */
+  async settle(ending: Ending): Promise<Aborted | undefined> {
+    if (this.#isIdle() || this.#isOver) return undefined;
+    this.#ending = ending;
+    const wait = { isLate: false };
+    const timer = setTimeout(() => {
+      wait.isLate = true;
+      this.#wake();
+    }, this.#killAfterMs);
+    while (!this.#isIdle() && !wait.isLate) {
+      await this.#changed();
+      // The caller of the step that has settled may be about to call its next step.
+      await nextTurn();
+    }
+    clearTimeout(timer);
+    this.#ending = undefined;
+    if (this.#isIdle()) return undefined;
+    this.end();
+    if (this.#isAborted) return undefined;
+    const reason = new Aborted(
+      'timeout',
+      `a step was still running ${this.#killAfterMs} ms after its handler had ended, and is not ` +
+        'saved: await every step, for example with Promise.allSettled(), or raise `killAfter`',
+    );
+    this.#host.abort(reason);
+    return reason;
+  }
+
+  end(): void {
+    this.#isOver = true;
+    clearTimeout(this.#killTimer);
+    this.#storing.abort(this.#isAborted ? this.#host.signal.reason : ended());
+  }
+
+  #isIdle(): boolean {
+    return this.#active === 0;
+  }
+
+  #frame(): Frame {
+    const frame = frames.getStore();
+    return frame?.scope === this ? frame : this.#handler;
+  }
+
+  #onAbort(): void {
+    this.#isAborted = true;
+    this.#wake();
+    if (this.#isOver) return;
+    const reason = this.#host.signal.reason as Aborted;
+    const stop = () => this.#storing.abort(reason);
+    // The cluster accepts no save from an attempt that it has withdrawn.
+    if (reason.why === 'cancelled' || reason.why === 'lost') stop();
+    else this.#killTimer = setTimeout(stop, this.#killAfterMs).unref();
+  }
+
+  #changed(): Promise<void> {
+    return new Promise((resolve) => this.#waiters.add(resolve));
+  }
+
+  #wake(): void {
+    for (const resolve of this.#waiters) resolve();
+    this.#waiters.clear();
+  }
+}

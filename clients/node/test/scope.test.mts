@@ -1,0 +1,248 @@
+// An attempt is a closed scope: no step outlives it, nothing leaks from it, and a deploy ends it
+// between two steps.
+
+import assert from 'node:assert/strict';
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { once } from 'node:events';
+import { type TestContext, after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
+
+import { App, type Job, type RunningJob, type TaskOptions } from 'raftq';
+
+import { failure, testBoth } from './behaviour.mjs';
+import { signalSelf } from './blocking-app.mjs';
+import { CLI, Cluster, Process, latch, path, quiet, stopAll, until, work } from './support.mjs';
+
+after(stopAll);
+const cluster = await Cluster.start(1);
+Object.assign(process.env, cluster.env);
+// A stall of the machine must not restart a job.
+await cluster.cli('cluster', 'limits', '--lease', '5m');
+
+const saved = async (job: Job) => (await job.checkpoints()).map((it) => it.name);
+const fail = () => Promise.reject(new Error('planned'));
+const patient = { retries: 3, backoff: 1, killAfter: '1m' };
+
+testBoth({
+  'a failed step waits for its sibling, which is saved and starts no other': (app, queue) => {
+    const events: string[] = [];
+    app.aroundRun((_, next) => next().finally(() => events.push('hook')));
+    const task = app.task('order', { queue, ...patient }, async (_: void, job) => {
+      const charge = async () => {
+        await job.step('charge', async () => {
+          await sleep(200, undefined, { signal: job.signal });
+          await job.step('nested', () => events.push('charge'));
+        });
+        await job.step('ship', () => events.push('ship'));
+      };
+      await Promise.all([charge(), job.step('mail', () => (job.attempt === 1 ? fail() : 1))]);
+    });
+    return async () => {
+      await (await task.submit()).result();
+      assert.deepEqual(events, ['charge', 'hook', 'ship', 'hook']);
+    };
+  },
+
+  'a step or save without await is stored before the job completes': (app, queue) => {
+    const task = app.task('hasty', { queue, ...patient }, async (_: void, job) => {
+      const cursor = await job.cursor('rows', 0);
+      void job.step('slow', () => sleep(100));
+      void cursor.save(1);
+    });
+    return async () => {
+      const job = await task.submit();
+      await job.result();
+      assert.deepEqual((await saved(job)).sort(), ['rows', 'slow']);
+    };
+  },
+
+  'after killAfter, a step is aborted and the outcome of its handler stands': (app, queue) => {
+    const [signals, errors]: [AbortSignal[], string[]] = [[], []];
+    app.onError((error, attempt) => attempt && errors.push(String(error)));
+    const task = app.task('hangs', { queue, ...patient, killAfter: 50 }, (_: void, job) => {
+      signals.push(job.signal);
+      const other = job.attempt === 1 ? fail() : Promise.resolve('done');
+      return Promise.race([job.step('never', () => latch().opened), other]);
+    });
+    return async () => {
+      const job = await task.submit();
+      assert.equal(await job.result(), 'done');
+      assert.match((await job.info()).logs, /still running 50 ms after its handler had ended/);
+      assert.deepEqual(signals.map((it) => it.aborted), [true, true]);
+      assert.deepEqual(errors, ['Error: planned']);
+    };
+  },
+
+  'a step that succeeds after a timeout is saved, unless it has used the signal': (app, queue) => {
+    const options = { queue, timeout: 500, killAfter: '1m' };
+    const task = app.task('late', options, async (_: void, job) => {
+      const aborted = once(job.signal, 'abort').then(() => 'done');
+      const { signal } = job;
+      const uses = {
+        listens: () => once(signal, 'abort'),
+        combines: () => once(AbortSignal.any([signal]), 'abort'),
+        catches: () => aborted.then(job.throwIfAborted).catch(() => undefined),
+        nests: () => job.step('inner', () => once(signal, 'abort').then(fail)).catch(() => 0),
+      };
+      await Promise.all([
+        job.step('whole', () => aborted),
+        ...Object.entries(uses).map(([name, use]) => job.step(name, () => use().then(() => 1))),
+      ]);
+    });
+    return async () => {
+      const job = await task.submit();
+      assert.match((await failure(job)).error ?? '', /timed out/);
+      assert.deepEqual(await saved(job), ['whole']);
+    };
+  },
+
+  'a race of steps has the same winner in a retry': (app, queue) => {
+    const winners: string[] = [];
+    const task = app.task('race', { queue, ...patient }, async (_: void, job) => {
+      const decided = latch();
+      const slow = job.step('slow', () => decided.opened.then(() => 'slow'));
+      const fast = async () => {
+        await job.step('first', () => null);
+        return job.step('fast', () => 'fast');
+      };
+      winners.push(await Promise.race([slow, fast()]));
+      decided.open();
+      await slow;
+      if (job.attempt === 1) await fail();
+    });
+    return async () => {
+      await (await task.submit()).result();
+      assert.deepEqual(winners, ['fast', 'fast']);
+    };
+  },
+
+  "an attempt inherits no context from a submitter or another attempt's hook": (app, queue) => {
+    const tenant = new AsyncLocalStorage<string>();
+    const seen: unknown[] = [];
+    app.aroundRun((job, next) => {
+      seen.push(tenant.getStore());
+      tenant.enterWith(job.id);
+      return next();
+    });
+    const task = app.task('tenant', { queue }, (n: number) => n);
+    return () => tenant.run('submitter', async () => {
+      for (const job of await task.map([1, 2, 3]).submit()) await job.result();
+      assert.deepEqual(seen, [undefined, undefined, undefined]);
+    });
+  },
+
+  'a failed attempt keeps no memory': (app, queue) => {
+    setFlagsFromString('--expose-gc');
+    const collect = runInNewContext('gc') as () => void;
+    const kept: WeakRef<object>[] = [];
+    const task = app.task('large', { queue }, async (_: number, job) => {
+      const data = { rows: [1] };
+      kept.push(new WeakRef(data));
+      job.signal.addEventListener('abort', () => data.rows.pop());
+      await Promise.resolve();
+      throw Object.assign(new Error('planned'), { data });
+    });
+    return async () => {
+      for (const job of await task.map([1, 2, 3]).submit()) await failure(job);
+      await until('the collection', () => {
+        collect();
+        return kept.every((it) => it.deref() === undefined);
+      });
+    };
+  },
+});
+
+test('a job that arrives while a handler polls does not inherit its context', async (t) => {
+  const app = new App({ logger: quiet });
+  const tenant = new AsyncLocalStorage<string>();
+  const read = app.task('read', { queue: 'polled' }, () => tenant.getStore() ?? 'none');
+  const busy = app.task('busy', { queue: 'polled' }, (_: void, job) => tenant.run('busy', () => {
+    for (const end = performance.now() + 1200; performance.now() < end;) job.throwIfAborted();
+  }));
+  const [, job] = await app.all([busy.with(), read.with(undefined, { delay: 600 })]).submit();
+  work(t, app);
+  assert.equal(await job.result(), 'none');
+});
+
+/** Runs a job through a deploy, which starts at the first call of `deploy`. */
+async function throughDeploy(
+  t: TestContext,
+  options: TaskOptions<void> & { queue: string },
+  grace: string,
+  handler: (job: RunningJob, deploy: () => void) => Promise<unknown>,
+): Promise<{ job: Job; atExit: string[] }> {
+  const app = new App({ logger: quiet });
+  const task = app.task('deployed', { killAfter: '1m', ...options }, async (_: void, job) => {
+    await handler(job, () => void stop());
+  });
+  const job = await task.submit();
+  const stopped = latch();
+  app.onStop(stopped.open);
+  const stop = work(t, app, { grace });
+  await stopped.opened;
+  const atExit = await saved(job);
+  work(t, app);
+  await job.result();
+  return { job, atExit };
+}
+
+test('a stopping worker finishes the running steps, and starts no other', async (t) => {
+  const runs: string[] = [];
+  const { job, atExit } = await throughDeploy(t, { queue: 'steps' }, '1m', (job, deploy) => {
+    const branch = async (name: string, ms: number) => {
+      await job.step(`${name}1`, async () => {
+        await sleep(ms, undefined, { signal: job.signal });
+        deploy();
+        await job.step(`${name}-nested`, () => runs.push(`${name}1`));
+      });
+      await job.step(`${name}2`, () => runs.push(`${name}2`));
+    };
+    return Promise.all([branch('a', 0), branch('b', 300)]);
+  });
+  assert.deepEqual(atExit.sort(), ['a-nested', 'a1', 'b-nested', 'b1']);
+  assert.deepEqual([runs.sort(), (await job.info()).attempt], [['a1', 'a2', 'b1', 'b2'], 1]);
+});
+
+test('a stopping worker ends a loop after a save', async (t) => {
+  const rows: unknown[] = [];
+  await throughDeploy(t, { queue: 'cursor' }, '1m', async (job, deploy) => {
+    rows.push('start');
+    for (const cursor = await job.cursor('rows', 0); cursor.value < 3;) {
+      if (rows.push(cursor.value) === 3) deploy();
+      await cursor.save(cursor.value + 1);
+    }
+  });
+  assert.deepEqual(rows, ['start', 0, 1, 'start', 2]);
+});
+
+test('a step that outlasts the grace is saved within killAfter', async (t) => {
+  let runs = 0;
+  await throughDeploy(t, { queue: 'outlasts' }, '0s', (job, deploy) => {
+    const aborted = once(job.signal, 'abort');
+    return job.step('slow', async () => {
+      deploy();
+      if (++runs === 1) await aborted;
+    });
+  });
+  assert.equal(runs, 1);
+});
+
+test('an at-most-once job keeps running its steps in the grace', async (t) => {
+  const options = { queue: 'once', atMostOnce: true };
+  const { atExit } = await throughDeploy(t, options, '1m', async (job, deploy) => {
+    await job.step('a', deploy);
+    await job.step('b', () => null);
+  });
+  assert.deepEqual(atExit, ['a', 'b']);
+});
+
+test('a worker starts no job after a signal that arrived during a blocking handler', async () => {
+  await signalSelf.map([0, 1, 2, 3, 4]).submit();
+  const worker = Process.node([CLI, 'worker', path('blocking-app.mjs'), '--queue', 'burst']);
+  assert.equal(await worker.exited, 0);
+  assert.deepEqual(worker.output.match(/job \d started/g), ['job 0 started']);
+  const { pending, completed } = await new App().queue('burst').counts();
+  assert.deepEqual([pending, completed], [4, 1]);
+});
