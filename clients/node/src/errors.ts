@@ -112,6 +112,24 @@ export class Aborted extends Error {
   }
 }
 
+/**
+ * Makes `instanceof` accept the errors of another copy of the package, as in a monorepo or a
+ * bundle. A subclass keeps the ordinary test.
+ */
+function brand(kind: abstract new (...values: never[]) => Error, name: string): void {
+  const key = Symbol.for(`raftq.${name}`);
+  Object.defineProperty(kind.prototype, key, { value: true });
+  Object.defineProperty(kind, Symbol.hasInstance, {
+    value(this: unknown, value: unknown): boolean {
+      if (this !== kind) return Function.prototype[Symbol.hasInstance].call(this, value);
+      return typeof value === 'object' && value !== null && key in value;
+    },
+  });
+}
+
+const BRANDED = { Aborted, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter };
+for (const [name, kind] of Object.entries(BRANDED)) brand(kind, name);
+
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }

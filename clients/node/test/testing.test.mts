@@ -3,10 +3,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { App, RetryAfter } from 'raftq';
+import { App, Final, RetryAfter } from 'raftq';
 
 import { CASES } from './behaviour.mjs';
-import { quiet } from './support.mjs';
+import { path, quiet } from './support.mjs';
 
 for (const [name, declare] of Object.entries(CASES)) {
   test(`test queue: ${name}`, () => {
@@ -84,4 +84,25 @@ test("a submit can omit a schema's defaults, which its group sees", async () => 
   app.declare<Required<Input>, boolean, Input>('c', { schema }).with({ id: 'a' });
   // @ts-expect-error: only the default is optional
   task.with({ soft: true });
+});
+
+test('errors and the current job work across two copies of the package', async () => {
+  // The build for bundlers has its own classes.
+  const copy = await import(path('../../dist/bundlers.mjs')) as typeof import('raftq');
+  assert.notEqual(copy.Final, Final);
+  const app = new App({ logger: quiet });
+  const task = app.task('foreign', (_: void, { attempt }) => {
+    throw attempt === 1 ? new copy.RetryAfter(1) : new copy.Final(copy.currentJob()?.task);
+  });
+  app.testing();
+  for (const retries of [0, 3]) {
+    const job = await task.submit(undefined, { retries });
+    const error = await job.result().catch((it: unknown) => it);
+    assert.ok(error instanceof copy.JobFailed);
+    assert.deepEqual([error.job.attempt, error.job.error], [2, 'Final: foreign']);
+  }
+  class Special extends Final {}
+  const values: unknown[] = [new Special(), new Final(), new Error(), null];
+  assert.deepEqual(values.map((it) => it instanceof Special), [true, false, false, false]);
+  assert.deepEqual(values.map((it) => it instanceof copy.Final), [true, true, false, false]);
 });
