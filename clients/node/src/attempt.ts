@@ -189,6 +189,11 @@ function hasUsedAllDelays(job: Assignment): boolean {
   return attempt - 1 - forgiven - (retries - retries_left) >= RETRY_AFTERS_MAX;
 }
 
+/** The cluster uses no retry for a chosen delay, so the worker counts the attempts itself. */
+function hasUsedAllRetries({ attempt, retries, retries_left, forgiven = 0 }: Assignment): boolean {
+  return retries_left === 0 || attempt - forgiven > retries;
+}
+
 /** Returns whether the cluster counts the outcome as a failure, and not as a request to wait. */
 export function isFailure(job: Assignment, outcome: Outcome): boolean {
   if (!('error' in outcome)) return false;
@@ -378,6 +383,9 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   const outcome = { error: summarize(error) };
   if (error instanceof Declined) host.declined?.(error.message);
   if (error instanceof RetryAfter) {
+    if (error.counts && hasUsedAllRetries(job)) {
+      return { error: `${error.message}, but the job has no retry left`, final: true };
+    }
     const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
     const limit = `; the job has used all of its ${RETRY_AFTERS_MAX} delays`;
     const text = error.message + (hasUsedAllDelays(job) ? limit : '');

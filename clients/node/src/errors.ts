@@ -60,20 +60,29 @@ export class Final extends Error {
   override name = 'Final';
 }
 
-/** Throw this in a handler to run the job again after a delay, without using up a retry. */
+interface RetryAfterOptions {
+  holdGroup?: boolean | undefined;
+  counts?: boolean | undefined;
+}
+
+/** Throw this in a handler to run the job again after a delay. By default, that uses no retry. */
 export class RetryAfter extends Error {
   override name = 'RetryAfter';
   readonly delayMs: number;
   /** The other jobs of the job's group wait too. */
   readonly holdGroup: boolean;
+  /** The job fails instead if it has already run again as often as its `retries` allow. */
+  readonly counts: boolean;
 
-  constructor(delay: Duration, options: { holdGroup?: boolean | undefined } = {}) {
+  constructor(delay: Duration, options: RetryAfterOptions = {}) {
     const delayMs = remainingMs(delay, 'RetryAfter: the delay');
     if (delayMs > RETRY_AFTER_MS_MAX) throw wrong('RetryAfter: the delay', delay, 'up to 30 days');
-    const { holdGroup } = checked('RetryAfter', options, { holdGroup: boolean });
+    const checks = { holdGroup: boolean, counts: boolean };
+    const { holdGroup, counts } = checked('RetryAfter', options, checks);
     super(`retry after ${delayMs} ms`);
     this.delayMs = delayMs;
     this.holdGroup = holdGroup ?? false;
+    this.counts = counts ?? false;
   }
 
   /**
@@ -82,15 +91,15 @@ export class RetryAfter extends Error {
    */
   static fromHeader(
     header: string | null | undefined,
-    options: { fallback?: Duration | undefined; holdGroup?: boolean | undefined } = {},
+    options: RetryAfterOptions & { fallback?: Duration | undefined } = {},
   ): RetryAfter {
-    const checks = { fallback: durationMs, holdGroup: boolean };
-    const { fallback = 30_000, holdGroup } = checked('RetryAfter.fromHeader', options, checks);
+    const checks = { fallback: durationMs, holdGroup: boolean, counts: boolean };
+    const { fallback = 30_000, ...rest } = checked('RetryAfter.fromHeader', options, checks);
     const text = header?.trim() ?? '';
     let ms = NaN;
     if (/^\d+(\.\d+)?$/.test(text)) ms = Number(text) * 1000;
     else if (text.endsWith(' GMT')) ms = Math.max(0, Date.parse(text) - Date.now());
-    return new RetryAfter(ms <= RETRY_AFTER_MS_MAX ? ms : fallback, { holdGroup });
+    return new RetryAfter(ms <= RETRY_AFTER_MS_MAX ? ms : fallback, rest);
   }
 }
 

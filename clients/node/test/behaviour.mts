@@ -131,6 +131,20 @@ export const CASES: Record<string, Case> = {
     return async () => assert.deepEqual(await (await task.submit()).result(), [4, false]);
   },
 
+  'RetryAfter with `counts` ends after the retries, which progress restores': (app, queue) => {
+    const task = app.task('webhook', { queue, backoff: '5m' }, async (stepIn: number, job) => {
+      if (job.attempt >= stepIn) await job.step('progress', () => null);
+      throw RetryAfter.fromHeader('0.001', { counts: true });
+    });
+    return async () => {
+      for (const [retries, stepIn, attempts] of [[0, 9, 1], [5, 9, 6], [2, 3, 5]] as const) {
+        const { attempt, error } = await failure(await task.submit(stepIn, { retries }));
+        assert.equal(attempt, attempts);
+        assert.equal(error, 'retry after 1 ms, but the job has no retry left');
+      }
+    };
+  },
+
   'an at-most-once job runs again only when it is retried by hand': (app, queue) => {
     let starts = 0;
     const task = app.task('once', { queue, atMostOnce: true, lease: '1m' }, () => {
