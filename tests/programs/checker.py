@@ -116,6 +116,7 @@ class Checker:
 
     def violate(self, rule, text):
         self.verdict.violations.append(Violation(rule, self.number, text))
+        self.exercise(rule)
 
     def exercise(self, rule):
         self.verdict.exercised[rule].add(self.number)

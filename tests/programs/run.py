@@ -40,7 +40,7 @@ SLOTS = {
 
 # A run has hung if it records no event for this long.
 SILENCE_S = 150
-POLL_S = 0.03
+POLL_S = 0.05
 SHOWN_PER_RULE = 2
 
 
