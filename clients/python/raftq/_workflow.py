@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import copy
-from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from ._core import Map, new_job_id
+from ._core import Map
+from ._graph import Graph
 from ._handles import JobHandle, JobList
 from ._hooks import Submission
 from ._meta import fitted, visible
@@ -23,9 +24,6 @@ if TYPE_CHECKING:
 
 R = TypeVar("R", covariant=True)
 S = TypeVar("S")
-
-# The protocol's limit on prerequisites. A larger fan-in uses a batch.
-AFTER_MAX = 64
 
 
 class Step(Generic[R]):
@@ -140,67 +138,9 @@ class _Request:
 
     def __init__(self, steps: Sequence[Step[Any]]) -> None:
         self._steps, self._app = steps, steps[-1]._task.app
-        self._jobs: list[Map] = []
-        self._given_ids: set[bytes] = set()
-        self._positions = [self._add(step) for step in steps]
-        if len({job["job_id"] for job in self._jobs}) < len(self._jobs):
-            raise ValueError("invalid job_id: several jobs of the workflow have the same id")
-
-    def _add(self, last: Step[Any]) -> int:
-        """Adds the jobs of a step, and returns the position of its own job. It keeps its own stack,
-        because a chain can be longer than the recursion limit."""
-        stack = [self._add_step(last, None)]
-        position: Any = None
-        while stack:
-            try:
-                stack.append(self._add_step(*stack[-1].send(position)))
-                position = None
-            except StopIteration as finished:
-                stack.pop()
-                position = finished.value
-        return int(position)
-
-    def _new_job(self, options: Map) -> Map:
-        if "job_id" in options:
-            self._given_ids.add(options["job_id"])
-        return {"job_id": new_job_id(), **options}
-
-    def _add_step(
-        self, step: Step[Any], batch: bytes | None
-    ) -> Generator[tuple[Step[Any], bytes | None], int, int]:
-        """Yields each step that must be added, with its batch, and receives its position."""
-        if step._task.app is not self._app:
-            raise ValueError(f"task {step._task.name} belongs to another App")
-        job, source, first = self._new_job(step._job), step._source, len(self._jobs)
-        members: Sequence[Step[Any]] = ()
-        if batch:
-            job["batch"] = batch
-        if source:
-            is_chain = isinstance(source, Step)
-            inputs = [source] if isinstance(source, Step) else source._steps
-            if step._takes_input:
-                job["meta"] = {**job["meta"], "task_input": "result" if is_chain else "results"}
-            if len(inputs) <= AFTER_MAX:
-                job["after"] = []
-                for each in inputs:
-                    job["after"].append(self._jobs[(yield each, None)]["job_id"])
-            elif "job_id" in step._job and any("job_id" not in each._job for each in inputs):
-                raise ValueError(
-                    f"invalid job_id: repeating a fan-in of more than {AFTER_MAX} jobs would "
-                    "duplicate them; give every job a job_id, or remove it from the last step"
-                )
-            else:
-                job["hold"], job["after_failed"], members = True, "fail", inputs
-        position = len(self._jobs)
-        self._jobs.append(job)
-        for member in members:
-            yield member, job["job_id"]
-        for handler in step._failure_handlers:
-            # Only this job decides. The others let the handler read the original error.
-            steps = [each for each in self._jobs[first:] if each.get("after_failed") != "run"]
-            others = [each["job_id"] for each in steps if each is not job][1 - AFTER_MAX :]
-            self._jobs.append({**self._new_job(handler), "after": [*others, job["job_id"]]})
-        return position
+        graph = Graph(self._app)
+        self._ids = [graph.add(step) for step in steps]
+        self._jobs, self._given_ids = graph.in_order(), graph.given_ids
 
     def send(self) -> list[JobHandle[Any]]:
         with self._hooked():
@@ -223,7 +163,8 @@ class _Request:
             yield
 
     def _handles(self, ids: list[bytes]) -> list[JobHandle[Any]]:
+        accepted = {job["job_id"]: job_id for job, job_id in zip(self._jobs, ids)}
         return [
-            JobHandle(self._app, ids[position], step._task._signature.decode_result)
-            for step, position in zip(self._steps, self._positions)
+            JobHandle(self._app, accepted[job_id], step._task._signature.decode_result)
+            for step, job_id in zip(self._steps, self._ids)
         ]

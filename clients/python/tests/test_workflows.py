@@ -46,6 +46,59 @@ class InMemory(unittest.TestCase):
             self.assertRaises(raftq.JobFailed, first(0).then(last).submit().result, DEADLINE_S)
         self.assertRaisesRegex(TypeError, "one task.prepare", last.then, last.then(last))
 
+    def with_id(self, task):
+        return task.options(job_id=raftq.new_job_id().hex())
+
+    def test_a_step_with_an_id_runs_once_in_a_workflow_of_any_size(self):
+        for count in (2, 70):
+            shared = tasks.invert.prepare(4).then(self.with_id(tasks.invert))
+            branches = [shared.then(tasks.invert) for _ in range(count)]
+            job = raftq.gather(shared, *branches).then(tasks.total).submit()
+            self.assertEqual(job.result(DEADLINE_S), 4 + count / 4)
+            self.assertEqual(job.workflow().counts.completed, count + 3)
+
+    def test_a_shared_step_can_join_a_large_fan_in_after_another_branch(self):
+        shared = self.with_id(tasks.invert).prepare(4)
+        members = [*map(tasks.invert.prepare, [1] * 70), shared]
+        jobs = raftq.gather(shared.then(tasks.invert), raftq.gather(*members).then(tasks.total))
+        self.assertEqual(jobs.submit().result(DEADLINE_S), [4, 70.25])
+
+    def test_shared_steps_keep_a_workflow_small(self):
+        step = self.with_id(tasks.invert).prepare(1).on_failure(tasks.report.prepare("failed"))
+        for _ in range(30):
+            pair = raftq.gather(step.then(tasks.invert), step.then(tasks.invert))
+            step = pair.then(self.with_id(tasks.total))
+        job = step.submit()
+        job.result(DEADLINE_S)
+        self.assertEqual(sum(stage.counts.completed for stage in job.workflow().stages), 92)
+
+    def test_a_handler_reads_the_error_of_a_shared_step(self):
+        shared = self.with_id(tasks.invert).prepare(0)
+        handler = self.with_id(tasks.report).prepare("failed")
+        raftq.gather(shared, shared.then(tasks.invert).on_failure(handler)).submit()
+        report = tasks.app.job(handler._job["job_id"].hex()).result(DEADLINE_S)
+        self.assertRegex(report, "^failed: ZeroDivisionError")
+
+    def test_a_fan_in_over_given_ids_can_be_repeated(self):
+        for count in (64, 65):
+            members = [self.with_id(tasks.invert).prepare(1) for _ in range(count)]
+            for _ in range(2):
+                job = raftq.gather(*members).then(tasks.total).submit()
+                self.assertEqual(job.result(DEADLINE_S), count)
+
+    def test_sharing_that_the_cluster_cannot_express_is_rejected(self):
+        task = self.with_id(tasks.invert)
+        shared, others = task.prepare(1), [tasks.invert.prepare(1)] * 64
+        large = raftq.gather(shared, *others)
+        for step, message in [
+            (raftq.gather(shared, task.prepare(2)), "same id"),
+            (raftq.gather(*(tasks.invert.prepare(1).then(task) for _ in range(2))), "same id"),
+            (raftq.gather(shared, shared).then(tasks.total), "only once in a fan-in"),
+            (raftq.gather(large.then(tasks.total), large.then(tasks.total)), "two fan-ins"),
+            (raftq.gather(shared.then(tasks.invert), shared, *others).then(tasks.total), "before"),
+        ]:
+            self.assertRaisesRegex(ValueError, message, step.submit)
+
     def test_a_chain_can_exceed_the_recursion_limit(self):
         step = tasks.invert.options(delay="1h").prepare(1)
         for _ in range(1200):
