@@ -31,12 +31,10 @@ from ._core import (
     log,
 )
 from ._errors import ResultTimeout
+from ._submit_order import JOB_OVERHEAD_BYTES, Key, OrderedSubmit, SubmitOrder, keys_of
 from ._waiter import Waiter
 
 T = TypeVar("T")
-
-# An upper bound for a job's id, options and metadata in a request.
-JOB_OVERHEAD_BYTES = 4096
 
 # Threads that make the short requests of coroutines.
 REQUEST_THREADS = 16
@@ -138,6 +136,7 @@ class Cluster:
         self.client = client
         self._waiter = Waiter(client)
         self._submits: collections.deque[_Submit] = collections.deque()
+        self._order = SubmitOrder()
 
     @functools.cached_property
     def _threads(self) -> futures.ThreadPoolExecutor:
@@ -161,11 +160,26 @@ class Cluster:
         return future
 
     def submit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
+        if not (keys := keys_of(jobs)):
+            return self._submit_now(jobs, given_ids)
+        submit = OrderedSubmit(jobs, given_ids, keys, self.now() + self.client.timeout)
+        is_first = self._order.add(submit, can_send=True)
+        try:
+            if is_first:
+                return self._submit_now(jobs, given_ids)
+            if not futures.wait([submit.future], self.client.timeout).done:
+                self._check_started(submit.future)
+            return submit.future.result()
+        finally:
+            submit.future.cancel()
+            if is_first:
+                self._start_ordered(self._order.put_back([submit]))
+
+    def _submit_now(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         if len(jobs) == 1:
             job_id = self.client.submit(**jobs[0])
             if job_id in given_ids:
-                with _unless_purged():
-                    check_same_task(jobs[0], self.get(job_id))
+                self._check_existing(jobs[0])
             return [job_id]
         accepted: list[bytes] = []
         part: list[Map] = []
@@ -175,8 +189,7 @@ class Cluster:
                 accepted += [job["job_id"] for job in part]
                 for job, result in zip(part, results):
                     if job["job_id"] in given_ids and not result["created"]:
-                        with _unless_purged():
-                            check_same_task(job, self.get(job["job_id"]))
+                        self._check_existing(job)
             for job in jobs:
                 if job.get("hold"):
                     with _unless_purged():
@@ -189,9 +202,17 @@ class Cluster:
             raise
         return [job["job_id"] for job in jobs]
 
+    def _check_existing(self, job: Map) -> None:
+        with _unless_purged():
+            check_same_task(job, self.get(job["job_id"]))
+
     async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
+        if keys := keys_of(jobs):
+            ordered = OrderedSubmit(jobs, given_ids, keys, self.now() + self.client.timeout)
+            self._start_ordered(self._order.add(ordered, can_send=False))
+            return await self._result(ordered.future)
         if len(jobs) > 1 or given_ids:
-            return await self.offload(lambda: self.submit(jobs, given_ids))
+            return await self.offload(lambda: self._submit_now(jobs, given_ids))
         # Concurrent submits share requests, so that a burst does not time out in the queue.
         submit = _Submit(jobs[0], self.now() + self.client.timeout, futures.Future())
         self._submits.append(submit)
@@ -230,12 +251,59 @@ class Cluster:
             with request_limit(left):
                 submit.future.set_result(self.client.submit(**submit.job))
         except Exception as error:
-            if earlier and (earlier.unknown or left <= 0):
-                own = copy.copy(earlier)  # The jobs of the request share the original.
-                own.job_id, own.job_ids = submit.job["job_id"], []
-                submit.future.set_exception(own)
+            submit.future.set_exception(_error_of(submit.job, error, earlier, left))
+
+    def _start_ordered(self, count: int) -> None:
+        for _ in range(count):
+            self._start(self._send_ordered)
+
+    def _send_ordered(self) -> None:
+        taken = self._order.take()
+        try:
+            submits = [
+                each
+                for each in taken
+                if each.future.running() or each.future.set_running_or_notify_cancel()
+            ]
+            if len(submits) == 1:
+                self._send_ordered_alone(submits[0])
+            elif submits:
+                self._send_ordered_together(submits)
+        finally:
+            self._start_ordered(self._order.put_back(taken))
+
+    def _send_ordered_alone(self, submit: OrderedSubmit) -> None:
+        left = submit.deadline - self.now()
+        try:
+            with request_limit(left):
+                submit.future.set_result(self._submit_now(submit.jobs, submit.given_ids))
+        except Exception as error:
+            submit.future.set_exception(_error_of(submit.jobs[0], error, submit.rejection, left))
+
+    def _send_ordered_together(self, submits: list[OrderedSubmit]) -> None:
+        """A submit whose future stays open is sent again."""
+        try:
+            with request_limit(min(submit.deadline for submit in submits) - self.now()):
+                results = self.client.submit_batch(submit.jobs[0] for submit in submits)
+        except Exception as error:  # One job is invalid, and fails again alone.
+            log.debug("cannot submit %d jobs together: %s", len(submits), error)
+            return
+        passed: set[Key] = set()  # the keys of later jobs that were accepted
+        for submit, result in reversed(list(zip(submits, results))):
+            if not isinstance(result, RaftqError):
+                passed |= submit.keys
+            elif passed & submit.keys:  # Sending it again would reverse their order.
+                submit.future.set_exception(_own_copy(result, submit.jobs[0]))
             else:
-                submit.future.set_exception(error)
+                submit.rejection = result
+        for submit, result in zip(submits, results):
+            if not isinstance(result, RaftqError):
+                try:
+                    if result["id"] in submit.given_ids and not result["created"]:
+                        self._check_existing(submit.jobs[0])
+                    submit.future.set_result([result["id"]])
+                except RaftqError as error:
+                    submit.future.set_exception(error)
 
     def _roll_back(self, ids: list[bytes]) -> None:
         try:
@@ -299,15 +367,30 @@ class Cluster:
 
     async def _result(self, future: futures.Future[T]) -> T:
         """Fails a request that no thread has started within the timeout."""
-        result, timeout = asyncio.wrap_future(future), self.client.timeout
+        result = asyncio.wrap_future(future)
         try:
-            await asyncio.wait([result], timeout=timeout)
-            if future.cancel():
-                message = f"not sent within {timeout:g} s, because earlier requests are unanswered"
-                raise RaftqError(message, UNAVAILABLE, "UNAVAILABLE")
+            await asyncio.wait([result], timeout=self.client.timeout)
+            self._check_started(future)
             return await result
         finally:
             result.cancel()
+
+    def _check_started(self, future: futures.Future[T]) -> None:
+        if future.cancel():
+            timeout = self.client.timeout
+            message = f"not sent within {timeout:g} s, because earlier requests are unanswered"
+            raise RaftqError(message, UNAVAILABLE, "UNAVAILABLE")
+
+
+def _error_of(job: Map, error: Exception, earlier: RaftqError | None, left: float) -> Exception:
+    """Chooses between a job's own error, and that of the shared request in which it was first."""
+    return _own_copy(earlier, job) if earlier and (earlier.unknown or left <= 0) else error
+
+
+def _own_copy(error: RaftqError, job: Map) -> RaftqError:
+    own = copy.copy(error)  # The jobs of the request share the original.
+    own.job_id, own.job_ids = job["job_id"], []
+    return own
 
 
 def check_same_task(request: Map, existing: Map) -> None:
