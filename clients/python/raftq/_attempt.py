@@ -60,6 +60,10 @@ class Outcome(NamedTuple):
     """Whether this is a failure handler that had nothing to do."""
     is_captured: bool = False
     """Whether the task's process has sent the failure to Sentry."""
+    has_yielded: bool = False
+    """Whether the attempt has ended between two steps, because its worker is stopping."""
+    is_unstarted: bool = False
+    """Whether the task was never called, because it had no process."""
 
 
 class TaskError(Exception):
@@ -137,24 +141,39 @@ def run_attempt(
             try:
                 value = task.function(*args, **kwargs)
                 if inspect.iscoroutine(value):
-                    value = loop.run(value, context.cancelled)
+                    value = loop.run(value, context._is_cancelled)
             except (asyncio.CancelledError, AttemptEnded) as error:
                 if reason := context._timeout_error():
                     raise TimeoutError(reason) from error
                 raise
+            finally:
+                if os.getpid() == pid:
+                    context._end_steps()
             if reason := context._timeout_error():  # The hooks must not see a success.
                 raise TimeoutError(reason)
+            if context._has_yielded:
+                raise AttemptEnded
             result = _encode_result(task, value)
         return Outcome(result), None
     except BaseException as error:
         if os.getpid() != pid:  # The task forked, and this is its child.
             raise
+        if context._has_yielded:
+            return Outcome(has_yielded=True), None
         return failure(error, task._is_final), error
     finally:
         active.reset(tokens[0])
         sink.reset(tokens[1])
-        if os.getpid() == pid:
-            context._end_steps()
+        context._has_returned = True
+        if count := context._steps_left_running:
+            message = "%s, job %s: giving up on %d steps that did not finish within kill_after"
+            log.warning(message, context.task, context.id, count)
+
+
+def release(error: BaseException) -> None:
+    """Frees the frames of a failed task now. They often refer to their own exception, and the
+    cycle collector does not count the bytes that it would free."""
+    BaseException.with_traceback(error, None)
 
 
 _NO_HOOKS = contextlib.nullcontext()
@@ -225,7 +244,7 @@ def conclude(
     """Logs a failure, and calls the `after_run` hooks. A test gets exceptions instead of logs."""
     if reason := context._timeout_error():  # `Worker` logs it, even if the task never returns.
         ended = AttemptOutcome("retrying" if context.retries_left else "failed", error=reason)
-    elif context.cancelled():
+    elif context._is_cancelled():
         ended = AttemptOutcome("interrupted", error=outcome.error)
     elif outcome.error is not None:
         is_last = _is_last(context, outcome)
@@ -262,6 +281,8 @@ def _tags(context: Context) -> dict[str, str]:
 def captured(context: Context, outcome: Outcome, error: BaseException | None) -> Outcome:
     """Sends a final failure to Sentry from a task's process, which alone has its frames."""
     if error is None or not _is_last(context, outcome) or _shows_credentials(error):
+        return outcome
+    if context._is_cancelled():  # The worker reports a timeout.
         return outcome
     return outcome._replace(is_captured=_sentry.capture(error, _tags(context)))
 

@@ -47,6 +47,9 @@ READ_TIMEOUT_MAX_S = 60.0
 # The pause before a request is repeated while the cluster is unavailable.
 RETRY_PAUSE_S = 0.1
 
+# The errors of an attempt that the cluster has ended.
+_ENDED = (STALE_FENCE, NOT_FOUND)
+
 _INVALID_IN_NAME = re.compile("[\x00-\x1f\x7f\ud800-\udfff]")
 
 
@@ -168,8 +171,8 @@ class ClusterStore:
             job.retries_left = job.retries
 
     def _call(self, kind: int, body: Map) -> Map:
-        """Even a cancelled attempt gets one try: while its worker is stopping, the cluster still
-        accepts the cursor at which the attempt has stopped."""
+        """A cancelled attempt also tries: after a timeout, or while its worker is stopping, the
+        cluster accepts its saves until it is reported."""
         job, worker, timeout = self._job, self._job._worker, FIRST_TIMEOUT_S
         longest = READ_TIMEOUT_MAX_S if kind == READ_CHECKPOINTS else TRY_SECONDS
         while True:
@@ -178,10 +181,10 @@ class ClusterStore:
             except RaftqError as error:
                 if error.code in (ALREADY_EXISTS, INVALID_ARGUMENT):
                     raise Final(error.args[0]) from None
-                if error.code in (STALE_FENCE, NOT_FOUND):
+                if error.code in _ENDED:
                     with worker._changed:  # A heartbeat would say so only later.
                         worker._withdraw([job.fence])
-                if job.cancelled():
+                if job.cancelled() and (error.code in _ENDED or job._is_overdue()):
                     raise AttemptEnded from error
                 # Both occur for a moment while the worker's token is replaced.
                 if error.is_final() and error.code not in (UNAUTHENTICATED, PERMISSION_DENIED):

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._checkpoints import NoStore, Store
+from ._core import KILL_AFTER_MS
 from ._signature import arguments_of
 from ._steps import Cursor, Ledger
 
@@ -64,6 +65,12 @@ class Context:
     _at_most_once: bool = field(default=False, repr=False)
     _store: Store = field(default=NoStore(), repr=False, compare=False)
     _has_returned: bool = field(default=False, repr=False, compare=False)
+    _kill_after: float = field(default=KILL_AFTER_MS / 1000, repr=False)
+    _is_stopping: Callable[[], bool] = field(default=bool, repr=False)
+    _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
+    _has_yielded: bool = field(default=False, repr=False, compare=False)
+    """Whether the attempt has ended between two steps, because its worker is stopping."""
+    _steps_left_running: int = field(default=0, repr=False, compare=False)
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -72,7 +79,8 @@ class Context:
 
     def cancelled(self) -> bool:
         """Whether the attempt was cancelled, timed out or moved to another worker."""
-        return self._is_cancelled()
+        ledger: Ledger | None = vars(self).get("_steps")
+        return ledger.scope.cancelled() if ledger else self._is_cancelled() or self._has_yielded
 
     def progress(self, percent: float, note: str | None = None) -> None:
         """Reports progress, limited to 0 to 100, without blocking. Only the latest is sent."""
@@ -93,7 +101,8 @@ class Context:
         returns the value as the function's return hint restores it from JSON.
 
         A step runs at least once, and an exception is not saved. Raises Final for a repeated name
-        or a value that cannot be saved, and AttemptEnded. Waits while the cluster is unavailable.
+        or a value that cannot be saved, and AttemptEnded, which a task should not catch: it also
+        ends the attempt when the worker is stopping. Waits while the cluster is unavailable.
         """
         result: T = self._ledger.step(name, function, args, kwargs)
         return result
@@ -125,17 +134,24 @@ class Context:
         ledger: Ledger = known.get("_steps") or known.setdefault("_steps", Ledger(self))
         return ledger
 
+    def _is_active(self) -> bool:
+        return active.get() is self
+
     def _end_steps(self) -> None:
-        """Rejects the steps of threads and coroutines that outlive the task."""
+        """Waits for the steps that outlive the task, and rejects new ones."""
         self._has_returned = True
-        if "_steps" in vars(self):
-            self._ledger.finish_writes()
+        if "_steps" in self.__dict__:
+            self._steps_left_running = self._ledger.scope.close()
+            if not self._steps_left_running:
+                del self.__dict__["_steps"]  # The cycle would keep the arguments and saved values.
 
     def _detached(self) -> Context:
         """Returns a copy that can be sent to another process."""
         return replace(
             self,
             _is_cancelled=bool,
+            _is_stopping=bool,
+            _is_overdue=bool,
             _report_progress=_ignore_progress,
             _timeout_error=_no_timeout,
             _store=NoStore(),

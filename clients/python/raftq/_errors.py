@@ -34,7 +34,7 @@ class RetryAfter(_core.RetryAfter):
 
 class AttemptEnded(Exception):
     """A step cannot start or be saved, because its attempt was cancelled, timed out or moved to
-    another worker, or because its task has returned."""
+    another worker, because its worker is stopping, or because its task has returned."""
 
     def __str__(self) -> str:
         return "the attempt has ended, so it runs and saves no further step"

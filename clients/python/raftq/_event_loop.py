@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -49,7 +50,8 @@ class EventLoop:
             self._watched[task] = is_cancelled
             if not self._is_checking:
                 self._is_checking = True
-                loop.call_later(CANCEL_CHECK_S, self._check, loop)
+                # The timer outlives this attempt, so it must not keep the attempt's variables.
+                loop.call_later(CANCEL_CHECK_S, self._check, loop, context=contextvars.Context())
 
         loop = self._running_loop()
         loop.call_soon_threadsafe(create)

@@ -65,16 +65,23 @@ class Hooks(Generic[T]):
     def around(self, subject: T) -> Iterator[None]:
         """Enters every hook. A hook can replace an exception, but cannot suppress it."""
         failure = None
-        with contextlib.ExitStack() as stack:
-            try:
-                for hook in self._hooks:
-                    manager = hook(subject)
-                    if not hasattr(manager, "__enter__"):
-                        raise TypeError(f"{hook!r} must yield once, or return a context manager")
-                    stack.enter_context(manager)
-                yield
-            except BaseException as error:
-                failure = error
-                raise
-        if failure:
-            raise failure
+        try:
+            with contextlib.ExitStack() as stack:
+                try:
+                    for hook in self._hooks:
+                        stack.enter_context(_manager_of(hook, subject))
+                    yield
+                except BaseException as error:
+                    failure = error
+                    raise
+            if failure:
+                raise failure
+        finally:
+            del failure  # Its traceback refers to this frame.
+
+
+def _manager_of(hook: Callable[[T], Any], subject: T) -> Any:
+    manager = hook(subject)
+    if not hasattr(manager, "__enter__"):
+        raise TypeError(f"{hook!r} must yield once, or return a context manager")
+    return manager

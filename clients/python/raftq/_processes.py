@@ -1,8 +1,10 @@
-"""Runs tasks in child processes, which a timeout or a cancellation kills."""
+"""Runs tasks in child processes, which the worker can kill."""
 
 from __future__ import annotations
 
+import _thread
 import contextlib
+import contextvars
 import importlib
 import logging
 import multiprocessing
@@ -10,20 +12,20 @@ import os
 import signal
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable, Iterator
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any
 
-from ._attempt import Outcome, captured, run_attempt
-from ._checkpoints import Write
+from ._attempt import Outcome, captured, declined, failure, release, run_attempt
 from ._context import Context
-from ._core import Final, Map, _StopSignals, log
+from ._core import Job, Map, _StopSignals, log
 from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._grant import Grant, grant_of
-from ._logs import FORMAT, TAIL_BYTES, capturing
-from ._process_store import ProcessStore, Response, respond
+from ._logs import FORMAT, capturing
+from ._process_link import Link, Notice, respond
 from ._sentry import attempt_scope
 from ._task import BaseTask
 
@@ -36,7 +38,12 @@ IDLE_MAX = max(8, os.cpu_count() or 1)
 # How long a process without a job has to exit, which includes flushing its traces and logs.
 EXIT_S = 5.0
 
+# After a process has failed to start, the pause before the next try doubles within these bounds.
+START_PAUSE_MIN_S, START_PAUSE_MAX_S = 0.5, 8.0
+
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+_KILLED = Outcome(error="the task's process was killed, because its attempt ended")
 
 # Lets a child find a task after it has imported the task's module.
 apps: weakref.WeakSet[App] = weakref.WeakSet()
@@ -53,12 +60,14 @@ class ProcessPool:
         self._busy: set[_Child] = set()
         self._exiting: list[tuple[threading.Thread, Grant]] = []
         self._is_closed = False
+        self._start_failure = Outcome()
+        self._pause_s = self._paused_until = 0.0
 
     def start_spare(self, grant: Grant | None = None) -> None:
         """Starts a process for the next job, unless one is idle."""
         grant = grant or grant_of(1, {}, self._offered)
         with self._lock:
-            if not self._idle and not self._is_closed:
+            if not self._idle and not self._is_closed and not self._pause_s:
                 try:
                     self._idle.append(_Child(self._app, grant))
                 except OSError as error:  # The next job tries again.
@@ -70,28 +79,36 @@ class ProcessPool:
         context: Context,
         previous: list[object],
         write_log: Callable[[str], None],
-        untimed: Callable[[], contextlib.AbstractContextManager[None]],
+        job: Job,
     ) -> Outcome:
-        """Runs an attempt. Its timeout does not count inside `untimed`."""
+        """Runs an attempt. Its timeout does not count while it waits for a process."""
         grant = grant_of(context.slots, context.resources, self._offered)
         if grant.devices:
-            with untimed():
+            with job._untimed():
                 self._vacate(grant)
-        child, is_intact = self._take(grant), False
         try:
-            if not child.is_ready:
-                with untimed():
-                    child.receive("ready", context, write_log)
-            child.send((_identity(task), context._detached(), previous, context._store.is_new))
-            outcome = Outcome(*child.receive("outcome", context, write_log))
-            is_intact = True
+            child = self._take(grant)
+        except (OSError, RuntimeError) as error:
+            return self._failed_to_start(failure(error))
+        if child is None:
+            return self._postponed()
+        is_intact = False
+        try:
+            if cause := child.wait_until_ready(job):
+                return self._failed_to_start(cause)
+            if job.cancelled() or job._worker._stops:
+                is_intact = True  # It has no job, so its import may continue.
+                return Outcome(is_unstarted=True) if not job._timeout_error() else _KILLED
+            self._pause_s = self._paused_until = 0.0
+            job._kill = child.signal_kill
+            outcome = child.run(task, context, previous, write_log)
+            is_intact = child.is_reusable
             return outcome
-        except _Cancelled:
-            is_intact = not child.is_ready  # It has no job, so its import may continue.
-            return Outcome(error="the task's process was killed, because its attempt ended")
-        except (EOFError, OSError):
-            return Outcome(error=child.cause_of_death())
+        except (_Overdue, EOFError, OSError):
+            return _KILLED if job.cancelled() else Outcome(error=child.cause_of_death())
         finally:
+            job._kill = bool
+            context._end_steps()
             self._put_back(child, is_intact)
 
     def close(self) -> None:
@@ -115,7 +132,23 @@ class ProcessPool:
         for thread in exiting:
             thread.join()
 
-    def _take(self, grant: Grant) -> _Child:
+    def _failed_to_start(self, cause: Outcome) -> Outcome:
+        with self._lock:
+            self._start_failure = cause
+            if (now := time.monotonic()) >= self._paused_until:
+                self._pause_s = min(max(2 * self._pause_s, START_PAUSE_MIN_S), START_PAUSE_MAX_S)
+                self._paused_until = now + self._pause_s
+                log.error("cannot start a process for tasks:\n%s", cause.traceback or cause.error)
+        return self._postponed()
+
+    def _postponed(self) -> Outcome:
+        """Returns the outcome of a job that has no process. The delay outlasts the pause."""
+        cause, delay_ms = self._start_failure, round(2000 * self._pause_s)
+        outcome = declined(f"cannot start a process for the task: {cause.error}", delay_ms)
+        return outcome._replace(traceback=cause.traceback, is_unstarted=True)
+
+    def _take(self, grant: Grant) -> _Child | None:
+        """Returns None if no process is idle, and none may be started yet."""
         with self._lock:
             if self._is_closed:
                 raise RuntimeError("the worker has stopped")
@@ -126,6 +159,8 @@ class ProcessPool:
                     break
                 child.discard()
             else:
+                if time.monotonic() < self._paused_until:
+                    return None
                 child = _Child(self._app, grant)
             self._busy.add(child)
             return child
@@ -158,49 +193,93 @@ class ProcessPool:
         self._exiting = [*(it for it in self._exiting if it[0].is_alive()), (thread, child.grant)]
 
 
-class _Cancelled(Exception):
-    """The attempt ended while the worker was waiting for its process."""
+class _Overdue(Exception):
+    """A cancelled attempt has used up its time to clean up."""
 
 
 class _Child:
     def __init__(self, app: App, grant: Grant) -> None:
         self.grant = grant
         spawn = multiprocessing.get_context("spawn")
-        self._connection, theirs = spawn.Pipe()
-        level = logging.getLogger().level
-        self._process = spawn.Process(target=_serve, args=(theirs, app._modules(), level, grant))
+        self._connection, connection = spawn.Pipe()
+        (cancelled, self._cancel), (stopping, self._stop) = spawn.Pipe(False), spawn.Pipe(False)
+        if sys.platform != "win32":
+            for end in (self._connection, connection):  # gevent makes sockets non-blocking.
+                os.set_blocking(end.fileno(), True)
+        theirs, level = (connection, cancelled, stopping), logging.getLogger().level
+        self._process = spawn.Process(target=_serve, args=(*theirs, app._modules(), level, grant))
         with _stop_signals_blocked():
             self._process.start()
-        theirs.close()
+        for end in theirs:
+            end.close()
         self.is_ready = False  # Whether it has imported the application.
+        self.is_reusable = True  # False once work of an attempt may remain in it.
         self.jobs = self.memory_bytes = 0
-        self._is_killed = False
+        self._is_killed = self._was_cancelled = self._was_stopped = False
 
-    def send(self, request: object) -> None:
+    def wait_until_ready(self, job: Job) -> Outcome | None:
+        """Returns the failure if the process cannot start. Gives up if the job should not start."""
+        if self.is_ready:
+            return None
+        with job._untimed():
+            try:
+                while not self.is_ready and not job.cancelled() and not job._worker._stops:
+                    if message := self._receive():
+                        if message[0] == "failed":
+                            return Outcome(*message[1])
+                        self.is_ready = True
+            except (EOFError, OSError):
+                return Outcome(error=self.cause_of_death())
+        return None
+
+    def run(
+        self,
+        task: BaseTask[..., Any],
+        context: Context,
+        previous: list[object],
+        write_log: Callable[[str], None],
+    ) -> Outcome:
+        """Raises EOFError or OSError if the process dies, and _Overdue if it must be killed."""
         self.jobs += 1
+        request = _identity(task), context._detached(), previous, context._store.is_new
         self._connection.send(request)
-
-    def receive(self, wanted: str, context: Context, write_log: Callable[[str], None]) -> Any:
-        """Handles messages until one of the wanted kind. Raises EOFError if the process dies."""
-        while not context.cancelled():
-            if not self._connection.poll(CANCEL_CHECK_S):
-                if self.has_exited(0) and not self._connection.poll():
-                    raise EOFError
+        while True:
+            self._notify(context)
+            if not (message := self._receive()):
                 continue
-            kind, value = self._connection.recv()
-            self.is_ready = True
-            if kind == wanted:
-                return value
+            kind, value = message
+            if kind == "outcome":
+                return Outcome(*value)
             if kind == "log":
                 write_log(value)
             elif kind == "progress":
                 context.progress(*value)
             elif kind == "checkpoint":
-                if response := respond(context, value):
-                    self._connection.send(response)
+                self._connection.send(respond(context, value, lambda: self._notify(context)))
             elif kind == "memory":
                 self.memory_bytes = value
-        raise _Cancelled
+            elif kind == "unfinished":
+                self.is_reusable = False
+
+    def _receive(self) -> tuple[str, Any] | None:
+        """Waits briefly for a message."""
+        if self._connection.poll(CANCEL_CHECK_S):
+            message: tuple[str, Any] = self._connection.recv()
+            return message
+        if self.has_exited(0) and not self._connection.poll():
+            raise EOFError
+        return None
+
+    def _notify(self, context: Context) -> None:
+        if context._is_cancelled():
+            if context._is_overdue():
+                raise _Overdue
+            if not self._was_cancelled:
+                self._was_cancelled, self.is_reusable = True, False
+                self._cancel.send(context._timeout_error())
+        if not self._was_stopped and context._is_stopping():
+            self._was_stopped = True
+            self._stop.send(None)
 
     def cause_of_death(self) -> str:
         self.has_exited(1)
@@ -225,17 +304,21 @@ class _Child:
 
     def discard(self) -> None:
         self.kill()
-        self._connection.close()
+        for end in (self._connection, self._cancel, self._stop):
+            end.close()
 
     def kill(self) -> None:
         """Kills the process and its descendants, and waits for it."""
+        self.signal_kill()
+        self._process.join()
+
+    def signal_kill(self) -> None:
         if not self._is_killed:
             self._is_killed = True
             self._process.kill()
             if hasattr(os, "killpg") and self._process.pid:
                 with contextlib.suppress(OSError):  # The group is empty, or was not created yet.
                     os.killpg(self._process.pid, signal.SIGKILL)
-        self._process.join()
 
 
 @contextlib.contextmanager
@@ -257,7 +340,14 @@ def _identity(task: BaseTask[..., Any]) -> tuple[str, str, str]:
     return module, task.function.__qualname__, task.name
 
 
-def _serve(connection: Connection, modules: list[str], log_level: int, grant: Grant) -> None:
+def _serve(
+    connection: Connection,
+    cancelled: Connection,
+    stopping: Connection,
+    modules: list[str],
+    log_level: int,
+    grant: Grant,
+) -> None:
     """The main function of a child."""
     _exit_with_parent()
     grant.export()
@@ -265,57 +355,59 @@ def _serve(connection: Connection, modules: list[str], log_level: int, grant: Gr
     _StopSignals(lambda: None).install()
     if sys.platform != "win32":
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
+    with contextlib.ExitStack() as stack:
+        try:
+            _set_up(stack, modules, log_level)
+        except BaseException as error:
+            connection.send(("failed", tuple(failure(error))))
+            raise SystemExit(1) from error
+        loop, notices = EventLoop(), (Notice(cancelled), Notice(stopping))
+        stack.callback(loop.close)
+        stack.enter_context(capturing())
+        stack.enter_context(contextlib.suppress(EOFError))
+        connection.send(("ready", None))
+        while request := connection.recv():
+            outcome = contextvars.Context().run(_run_job, connection, *notices, loop, request)
+            del request
+            connection.send(("outcome", tuple(outcome)))
+
+
+def _set_up(stack: contextlib.ExitStack, modules: list[str], log_level: int) -> None:
     for module in modules:
         importlib.import_module(module)
         for app in list(apps):
             app._load()
     logging.basicConfig(level=log_level, format=FORMAT)
     log.disabled = False
-    loop, lock = EventLoop(), threading.RLock()
-    pid = os.getpid()
+    for app in list(apps):
+        if any(task._in_process for task in app.tasks.values()):
+            stack.enter_context(app._process_hooks.around(app))
 
-    def send(kind: str, value: object) -> None:
-        if os.getpid() == pid:  # A forked descendant must not write to the pipe.
-            with lock:
-                connection.send((kind, value))
 
-    def write_log(text: str) -> None:
-        for start in range(0, len(text), TAIL_BYTES):
-            send("log", text[start : start + TAIL_BYTES])
-
-    def exchange(request: Write | None) -> Response:
-        if os.getpid() != pid:
-            raise Final("a process that a task has forked cannot use steps and cursors")
-        send("checkpoint", request)
-        response: Response = connection.recv()
-        return response
-
-    with contextlib.ExitStack() as stack:
-        for app in list(apps):
-            if any(task._in_process for task in app.tasks.values()):
-                stack.enter_context(app._process_hooks.around(app))
-        stack.callback(loop.close)
-        stack.enter_context(capturing())
-        stack.enter_context(contextlib.suppress(EOFError))
-        send("ready", None)
-        while request := connection.recv():
-            identity, context, previous, is_new = request
-            context._store = store = ProcessStore(is_new, exchange)
-            context._report_progress = lambda *value: send("progress", value)
-            tasks = [t for app in apps for t in app.tasks.values() if _identity(t) == identity]
-            if tasks:
-                with attempt_scope():
-                    ended = run_attempt(tasks[0], context, previous, loop, write_log)
-                    outcome = captured(context, *ended)
-                del ended  # The exception's frames may hold much memory.
-            else:
-                outcome = Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
-            store.close()
-            for stream in filter(None, (sys.stdout, sys.stderr)):
-                stream.flush()
-            if tasks and tasks[0].app._max_process_memory:
-                send("memory", _resident_bytes())
-            send("outcome", tuple(outcome))
+def _run_job(
+    connection: Connection, cancelled: Notice, stopping: Notice, loop: EventLoop, request: Any
+) -> Outcome:
+    identity, context, previous, is_new = request
+    task = next((t for app in apps for t in app.tasks.values() if _identity(t) == identity), None)
+    if task is None:
+        return Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
+    context._store = link = Link(connection, is_new)
+    context._report_progress, context._is_stopping = link.progress, stopping.is_set
+    context._is_cancelled, context._timeout_error = cancelled.is_set, cancelled.text
+    with attempt_scope():
+        outcome, error = run_attempt(task, context, previous, loop, link.log)
+        outcome = captured(context, outcome, error)
+    if error is not None:
+        release(error)
+        del error  # The frames of its cause lead back to this one.
+    link.close()
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        stream.flush()
+    if context._steps_left_running:
+        connection.send(("unfinished", None))
+    if task.app._max_process_memory:
+        connection.send(("memory", _resident_bytes()))
+    return outcome
 
 
 def _resident_bytes() -> int:
@@ -353,4 +445,5 @@ def _exit_with_parent() -> None:
             os.killpg(0, signal.SIGKILL)
         os._exit(1)
 
-    threading.Thread(target=watch, daemon=True).start()
+    # If `threading` knew of a second thread, gevent would not patch the lock of a running import.
+    _thread.start_new_thread(watch, ())

@@ -5,25 +5,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from ._checkpoints import Kind, Write, check_name
 from ._core import RETRY_AFTERS_MAX, Final, Map
 from ._errors import AttemptEnded
-from ._event_loop import CANCEL_CHECK_S
+from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
+from ._turns import Turns
 
 if TYPE_CHECKING:
     from ._context import Context
 
 T = TypeVar("T")
 
-# Maximum number of concurrent requests of one attempt's coroutines.
-THREADS_MAX = 8
+
+class _Result(NamedTuple):
+    write: Write
+    value: Any
+    """The value as a later attempt would see it."""
 
 
 class Ledger:
@@ -31,40 +37,48 @@ class Ledger:
 
     def __init__(self, context: Context) -> None:
         self._context = context
+        self.scope = Scope(context)
+        # One thread, so that coroutines get their results in the order of the saves.
+        self.sender = Threads(1)
         self._saved: dict[str, Map] | None = {} if context._store.is_new else None
-        self._used: set[str] = set()  # the cursors, and the running and finished steps
-        self._writes = 0  # in progress
-        self._changed = threading.Condition()
-        self._loading = threading.Lock()
-        self.threads = Threads(THREADS_MAX)
+        self._used: set[str] = set()  # the cursors, and the running and returned steps
+        # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
+        self._results: dict[str, _Result] = {}
+        self._lock, self._loading = threading.Lock(), threading.Lock()
+        self._reads: dict[asyncio.AbstractEventLoop, asyncio.Future[Any]] = {}
+        self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
 
     def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
         if saved := self._claim("step", name):
             return codec.decode(saved["value"])
-        started = time.monotonic()
         with self._freed_on_error(name):
-            value = function(*args, **kwargs)
-            if inspect.iscoroutine(value):
-                value.close()
-                raise Final(f"step {name!r} is async: use `await job.astep(...)`")
-            write, value = self._finished(codec, value, started)
-        self.write(write)
-        return value
+            run = self.scope.start_step() or self.scope.yield_attempt()
+            try:
+                result = self._call(run, codec, function, args, kwargs)
+                self.write(result.write)
+            finally:
+                self.scope.end(run)
+        return self._returned(run, result)
 
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
         await self.aread()
-        if saved := self._claim("step", name):
-            return codec.decode(saved["value"])
-        started = time.monotonic()
+        saved = self._claim("step", name)
         with self._freed_on_error(name):
-            value = function(*args, **kwargs)
-            if inspect.isawaitable(value):
-                value = await value
-            write, value = self._finished(codec, value, started)
-        await self.offload(lambda: self.write(write))
-        return value
+            if saved:
+                await self._wait_for_turn(saved["position"])
+                return codec.decode(saved["value"])
+            run = self.scope.start_step() or await self.scope.ayield_attempt()
+            if function is asyncio.to_thread and args:
+                saving = await self._call_in_thread(run, codec, args[0], args[1:], kwargs)
+            else:
+                with self._ended_on_error(run):
+                    result = await self._acall(run, codec, function, args, kwargs)
+                saving = self._save_step(run, result)
+            result = await asyncio.wrap_future(saving)
+            await self._wait_for_turn(math.inf)
+        return self._returned(run, result)
 
     def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
         codec = ValueCodec("cursor", name, hint_of_initial(initial) if hint is None else hint)
@@ -81,79 +95,157 @@ class Ledger:
                 # Only the delays since the last progress count, and the assignment lacks that.
                 if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
                     context._can_postpone = not context._at_most_once
-                self._saved = {each["name"]: each for each in saved}
+                self._saved = {it["name"]: {**it, "position": at} for at, it in enumerate(saved)}
             return self._saved
 
     async def aread(self) -> None:
-        if self._saved is None:
-            await self.offload(self.read)
+        """The coroutines of a loop share one read, so that they continue together."""
+        loop = asyncio.get_running_loop()
+        read = self._reads.get(loop)
+        if self._saved is None and (read is None or read.done()):
+            read = self._reads[loop] = asyncio.wrap_future(self.sender.submit(self.read))
+        if read and not read.done():
+            await asyncio.shield(read)
 
     def write(self, write: Write) -> None:
         context = self._context
-        with self._changed:
-            if context._has_returned:
-                raise AttemptEnded
-            self._writes += 1
+        context._store.write(write)
+        if write.is_progress:
+            context.retries_left = context._retries
+            context._can_postpone = not context._at_most_once
+
+    def save_later(self, run: Run, save: Callable[[], T]) -> Future[T]:
+        """Ends a run with a save in another thread, which no cancellation can prevent."""
+
+        def save_and_end() -> T:
+            try:
+                return save()
+            finally:
+                self.scope.end(run)
+
+        with self._ended_on_error(run):
+            return self.sender.submit(save_and_end)
+
+    def _save_step(self, run: Run, result: _Result) -> Future[_Result]:
+        def save() -> _Result:
+            self.write(result.write)
+            return result
+
+        return self.save_later(run, save)
+
+    def _call(self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map) -> _Result:
+        value = None
+        if codec.name not in self._results:
+            with run.entered():
+                value = function(*args, **kwargs)
+        if inspect.iscoroutine(value):
+            value.close()
+            raise Final(f"step {codec.name!r} is async: use `await job.astep(...)`")
+        return self._finished(run, codec, value)
+
+    async def _acall(
+        self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map
+    ) -> _Result:
+        value, run.task = None, asyncio.current_task()
+        cancellations = _cancellations(run)
         try:
-            context._store.write(write)
-            if write.is_progress:
-                context.retries_left = context._retries
-                context._can_postpone = not context._at_most_once
+            if codec.name not in self._results:
+                with run.entered():
+                    value = function(*args, **kwargs)
+                    if inspect.isawaitable(value):
+                        value = await value
+            if self._context._is_cancelled() and _cancellations(run) != cancellations:
+                run.is_told = True  # The function has swallowed the CancelledError.
         finally:
-            with self._changed:
-                self._writes -= 1
-                self._changed.notify_all()
+            run.task = None
+        return self._finished(run, codec, value)
 
-    async def offload(self, request: Callable[[], object]) -> None:
-        await asyncio.wrap_future(self.threads.submit(request))
+    async def _call_in_thread(
+        self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map
+    ) -> Future[_Result]:
+        """A cancellation cannot stop a thread, so the thread itself starts the save."""
+        gate: Future[None] = Future()
 
-    def finish_writes(self) -> None:
-        """Waits for the saves that outlive the task, because they may restore its retries."""
-        with self._changed:
-            while self._writes and not self._context.cancelled():
-                self._changed.wait(CANCEL_CHECK_S)
+        def call() -> Future[_Result]:
+            if not gate.set_running_or_notify_cancel():
+                raise AttemptEnded
+            with self._ended_on_error(run):
+                result = self._call(run, codec, function, args, kwargs)
+            return self._save_step(run, result)
+
+        try:
+            return await asyncio.to_thread(call)
+        finally:
+            if gate.cancel():
+                self.scope.end(run)
+
+    def _finished(self, run: Run, codec: ValueCodec, value: object) -> _Result:
+        """Returns the step's first result, and admits its save."""
+        if run.is_told:
+            raise AttemptEnded
+        if codec.name not in self._results:
+            duration_ms = round((time.monotonic() - run.started) * 1000)
+            data = codec.encode(value)
+            write = Write("step", codec.name, data, duration_ms=duration_ms)
+            self._results.setdefault(codec.name, _Result(write, codec.decode(data)))
+        self.scope.start_save(run)
+        return self._results[codec.name]
+
+    def _returned(self, run: Run, result: _Result) -> Any:
+        if not run.parent and self._context._is_cancelled():
+            raise AttemptEnded
+        return result.value
+
+    async def _wait_for_turn(self, position: float) -> None:
+        loop = asyncio.get_running_loop()
+        if loop not in self._turns:
+            self._turns[loop] = Turns(loop)
+        await self._turns[loop].wait(position)
 
     def _claim(self, kind: Kind, name: str) -> Map | None:
         """Marks a name as used, and returns what an earlier attempt has saved under it."""
         check_name(name)
-        self._check_running()
+        self.scope.check()
         if self._saved is None:
             self.read()
-            self._check_running()
+            self.scope.check()
         saved = (self._saved or {}).get(name)
         if saved and saved["kind"] != kind:
             raise Final(
                 f"{name!r} was saved as a {saved['kind']}: use another name, or discard the job's "
                 "checkpoints with `raftq dead retry --restart`"
             )
-        with self._changed:
+        with self._lock:
             if name in self._used:
                 raise Final(
                     f"the name {name!r} is used twice in this attempt: give each step and cursor "
-                    "its own name, for example with the loop's item in it"
+                    "its own name, for example with the loop's item or the call's argument in it"
                 )
             self._used.add(name)
         return saved
-
-    def _check_running(self) -> None:
-        if self._context._has_returned or self._context.cancelled():
-            raise AttemptEnded
 
     @contextlib.contextmanager
     def _freed_on_error(self, name: str) -> Iterator[None]:
         try:
             yield
         except BaseException:
-            with self._changed:
+            with self._lock:
                 self._used.remove(name)
             raise
 
-    def _finished(self, codec: ValueCodec, value: object, started: float) -> tuple[Write, Any]:
-        """Returns a step's write, and its value as a later attempt would see it."""
-        self._check_running()  # The function may have returned early because of a cancellation.
-        duration_ms = round((time.monotonic() - started) * 1000)
-        data = codec.encode(value)
-        return Write("step", codec.name, data, duration_ms=duration_ms), codec.decode(data)
+    @contextlib.contextmanager
+    def _ended_on_error(self, run: Run) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            self.scope.end(run)
+            raise
+
+
+def _cancellations(run: Run) -> float:
+    """How often the step's coroutine was cancelled. Before Python 3.11, that is unknown: NaN."""
+    count: Callable[[], float] = getattr(run.task, "cancelling", lambda: math.nan)
+    return count()
 
 
 class Cursor(Generic[T]):
@@ -164,7 +256,6 @@ class Cursor(Generic[T]):
         self._data: bytes | None = saved.get("value")
         self._version: int = saved.get("version", 0)
         self._saving = threading.Lock()
-        self._sender = Threads(1)  # keeps the saves of coroutines in order
 
     def __repr__(self) -> str:
         return f"<Cursor {self._codec.name!r}>"
@@ -175,13 +266,26 @@ class Cursor(Generic[T]):
         return self._value
 
     def save(self, value: T) -> None:
-        """Replaces the value, and returns once a majority of the nodes has it on disk."""
-        self._save(self._codec.encode(value))
+        """Replaces the value, and returns once a majority of the nodes has it on disk.
+
+        If the worker is stopping, it then raises AttemptEnded, and another worker continues.
+        """
+        data, scope = self._codec.encode(value), self._ledger.scope
+        run = scope.start_save()
+        try:
+            self._save(data)
+        finally:
+            scope.end(run)
+        if scope.should_yield_after(run):
+            scope.yield_attempt()
 
     async def asave(self, value: T) -> None:
         """Like `save`, without blocking the event loop."""
-        data = self._codec.encode(value)
-        await asyncio.wrap_future(self._sender.submit(lambda: self._save(data)))
+        data, scope = self._codec.encode(value), self._ledger.scope
+        run = scope.start_save()
+        await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
+        if scope.should_yield_after(run):
+            await scope.ayield_attempt()
 
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)

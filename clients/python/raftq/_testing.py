@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import heapq
 import itertools
 import math
@@ -20,6 +21,7 @@ from ._core import (
     ALREADY_EXISTS,
     FAILED_PRECONDITION,
     FINAL,
+    KILL_AFTER_MS,
     NOT_FOUND,
     RETRY_AFTERS_MAX,
     Map,
@@ -131,7 +133,7 @@ class MemoryQueue:
                 if job is None:
                     self._now_ms = self._now_ms if seconds is None else int(end_ms)
                     return
-                self._attempt(job, loop)
+                contextvars.Context().run(self._attempt, job, loop)
         raise RuntimeError(f"jobs remain after {ATTEMPTS_PER_RUN_MAX} attempts: pass a duration")
 
     def _next(self, end_ms: float) -> MemoryJob | None:
@@ -181,6 +183,7 @@ class MemoryQueue:
             _retries=request.get("retries", 0),
             _at_most_once=at_most_once,
             _store=store,
+            _kill_after=request.get("kill_after_ms", KILL_AFTER_MS) / 1000,
             _is_cancelled=store.is_withdrawn,
             _report_progress=lambda p, note: job.state.update(
                 progress={"percent": p, "note": note}

@@ -13,22 +13,30 @@ T = TypeVar("T")
 
 class Threads:
     """Starts requests in order. Unlike an executor, it keeps no idle thread, needs no shutdown, and
-    never delays the interpreter's exit."""
+    never delays the interpreter's exit. A request cannot be cancelled."""
 
     def __init__(self, threads_max: int) -> None:
         self._room = threads_max
         self._waiting: collections.deque[tuple[Callable[[], Any], Future[Any]]]
         self._waiting = collections.deque()
         self._lock = threading.Lock()
+        self._last: Future[Any] | None = None
 
     def submit(self, request: Callable[[], T]) -> Future[T]:
         future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
         with self._lock:
             if self._room:
                 threading.Thread(target=self._run, daemon=True).start()
                 self._room -= 1
             self._waiting.append((request, future))
+            self._last = future
         return future
+
+    def join(self) -> None:
+        """Waits for the latest request."""
+        if self._last:
+            self._last.exception()
 
     def _run(self) -> None:
         while True:
@@ -37,8 +45,7 @@ class Threads:
                     self._room += 1
                     return
                 request, future = self._waiting.popleft()
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(request())
-                except BaseException as error:
-                    future.set_exception(error)
+            try:
+                future.set_result(request())
+            except BaseException as error:
+                future.set_exception(error)

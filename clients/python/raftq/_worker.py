@@ -12,10 +12,10 @@ from ._attempt import (
     Outcome,
     conclude,
     declined,
-    failure,
     find_task,
     limit_delay,
     read_inputs,
+    release,
     run_attempt,
 )
 from ._checkpoints import ClusterStore
@@ -31,7 +31,7 @@ from ._core import (
     Worker,
     log,
 )
-from ._event_loop import EventLoop
+from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._live_logs import LiveLogs
 from ._logs import FORMAT, JobLog, capturing
 from ._meta import SHARED_QUEUE, owner_of, visible
@@ -58,6 +58,25 @@ class _Worker(Worker):
     def _start_poller(self, leader: str | None) -> None:
         super()._start_poller(leader)
         self.live_logs.follow(leader)
+
+    def requeue(self, job: Job) -> None:
+        """Has an attempt reported as interrupted when its handler returns."""
+        with self._changed:
+            if job.fence in self._running:
+                self._interrupt([job], lambda _: "its worker was stopped")
+
+    def return_unstarted(self, job: Job, delay_ms: int) -> None:
+        """Requeues a job without using an attempt. The cluster offers it again at once, so the
+        delay passes here."""
+        deadline = time.monotonic() + delay_ms / 1000
+        with job._untimed():
+            while time.monotonic() < deadline and not self._stops and not job.cancelled():
+                time.sleep(CANCEL_CHECK_S)
+        with self._changed:
+            if self._running.pop(job.fence, None) or self._stopping.pop(job.fence, None):
+                job._is_dropped, job._reason = True, "its worker did not start it"
+                self._give_back(job)
+                self._show_timeouts()
 
     def _run_handlers(self) -> None:
         """Django keeps a connection for each thread, and only the garbage collector would close
@@ -141,12 +160,20 @@ class TaskWorker:
             _retries=job.retries,
             _at_most_once=job.at_most_once,
             _store=ClusterStore(self._client, job),
+            _kill_after=job._kill_after,
+            _is_stopping=job._is_stopping,
+            _is_overdue=job._is_overdue,
         )
         try:
             outcome, error = self._attempt(job, context, job_log)
         finally:
             progress.close()
-        outcome = limit_delay(context, outcome, job.at_most_once)
+        if outcome.has_yielded:
+            self._worker.requeue(job)
+        if outcome.is_unstarted and (job.at_most_once or outcome.error is None):
+            self._worker.return_unstarted(job, outcome.retry_after_ms or 0)
+        else:
+            outcome = limit_delay(context, outcome, job.at_most_once)
         if len(outcome.result) > job.keep_output:
             outcome = Outcome(
                 error=f"the result has {len(outcome.result)} bytes, and this job keeps "
@@ -156,6 +183,9 @@ class TaskWorker:
         if outcome.error is not None:
             job_log.write(outcome.traceback or outcome.error + "\n")
         conclude(self._app, context, outcome, error)
+        if error is not None:
+            release(error)
+            del error  # The frames of its cause lead back to this one.
         return Report(
             stdout=outcome.result,
             stderr=job_log.contents(),
@@ -180,10 +210,7 @@ class TaskWorker:
             return previous, None
         if not task._in_process:
             return run_attempt(task, context, previous, self._loop, job_log.write)
-        try:
-            return self._processes.run(task, context, previous, job_log.write, job._untimed), None
-        except (OSError, RuntimeError) as error:  # No process can be started.
-            return failure(error), error
+        return self._processes.run(task, context, previous, job_log.write, job), None
 
     def _inputs(self, job: Job) -> list[Map]:
         while True:

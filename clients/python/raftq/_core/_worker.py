@@ -201,6 +201,8 @@ class Job:
         self._reason = ""  # why the worker stopped it
         self._due = math.inf  # while it waits, when to give it back; while it stops, when to report it anyway
         self._log: Callable[[], bytes] = bytes  # the log so far, for a report that precedes the handler's return
+        self._kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before such a report
+        self._incarnation = worker._incarnation
 
     def cancelled(self) -> bool:
         """Whether the result does not count any more: the job's timeout is over, its lease is about to expire, or
@@ -212,6 +214,20 @@ class Job:
             # For good, even if a heartbeat is answered just now: whoever was told so may return half a result.
             self._is_dropped = self._worker._is_lost = True
         return self._is_dropped or now >= self._times_out
+
+    def _is_stopping(self) -> bool:
+        """Whether the attempt should end at its next step, so that another worker can continue the job."""
+        return bool(self._worker._stops or self._worker._fault) and not self.at_most_once
+
+    def _is_overdue(self) -> bool:
+        """Whether a cancelled attempt has no time left: it is about to be reported, or its lease is over."""
+        if not self.cancelled():
+            return False
+        now, worker = clock(), self._worker
+        due = self._due - (WITHDRAWN_SECONDS if self._is_withdrawn else 0.0)
+        return (now >= min(due, self._times_out + self._kill_after) - 2 * TURN_SECONDS
+                or now - worker._last_contact() >= _stop_seconds(self._lease_ms, 0.0)
+                or self._lease_ms <= LEASE_MS_MIN and self._incarnation != worker._incarnation)
 
     def _timeout_error(self) -> Optional[str]:
         """The job's error, if its timeout has ended the attempt."""
@@ -917,12 +933,14 @@ class Worker:
     def _time_out(self, job: Job) -> None:
         """Reports the timeout of a handler that has not returned."""
         error = timeout_body(job.id, job.fence, job._timeout)["error"]
+        job._kill()
         _log_timeout(job, error)
         self._end(job, report_body(job.id, job.fence, Report(b"", job._log(), error), job.keep_output))
         self._drop(job)
 
     def _report_stop(self, job: Job, job_log: bytes) -> None:
         """Reports an attempt that was cut short, with its log. The cluster holds the job's place until then."""
+        job._kill()
         del self._stopping[job.fence]
         update = report_body(job.id, job.fence, Report(b"", job_log, job._reason), job.keep_output)
         if self._has_leases:
@@ -1072,7 +1090,7 @@ class Worker:
     def _start(self, job: Job) -> None:
         """Notes that this thread runs a job."""
         job._started_at, job._thread = clock(), threading.current_thread()
-        job._times_out = job._started_at + job._timeout
+        job._times_out, job._due = job._started_at + job._timeout, math.inf
         self._running[job.fence] = self._active[job.id] = job
         if job._timeout < float("inf"):
             self._show_timeouts()

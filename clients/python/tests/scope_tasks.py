@@ -1,0 +1,315 @@
+"""The application of test_scope.py. Its tasks record their effects in files."""
+
+import asyncio
+import contextlib
+import decimal
+import gc
+import multiprocessing
+import os
+import signal
+import threading
+import time
+import weakref
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar, copy_context
+from pathlib import Path
+from typing import Any, Optional
+
+import raftq
+from support import until
+
+app = raftq.App(defaults={"backoff": "1ms", "kill_after": "1m", "lease": "5m"})
+user: ContextVar[Optional[str]] = ContextVar("user", default=None)
+ballasts: "weakref.WeakSet[Ballast]" = weakref.WeakSet()
+late_writers: list[tuple[threading.Event, threading.Thread]] = []
+
+
+class Ballast:
+    pass
+
+
+def note(path: Path, word: object) -> None:
+    with path.open("a") as file:
+        file.write(f"{word}\n")
+
+
+def wait_for(path: Path, suffix: str) -> None:
+    until(path.with_suffix(suffix).exists, f"the file {suffix}")
+
+
+async def await_file(path: Path, suffix: str) -> None:
+    while not path.with_suffix(suffix).exists():
+        await asyncio.sleep(0.01)
+
+
+def everywhere(*functions: Any, **options: Any) -> list[Any]:
+    """Declares tasks that run in the worker, and tasks that run in a process."""
+    return [
+        app.task(function, name=function.__name__ + suffix, process=bool(suffix), **options)
+        for function in functions
+        for suffix in ("", "_in_process")
+    ]
+
+
+@app.around_run
+def pass_through(job: raftq.Context) -> Iterator[None]:
+    yield
+
+
+@app.around_process
+def connect(app: raftq.App) -> Iterator[None]:
+    outage = os.environ.get("OUTAGE")
+    if outage and multiprocessing.parent_process() and Path(outage).exists():
+        raise ConnectionError("the database is restarting")
+    yield
+
+
+def log_in(name: str) -> tuple[Optional[str], int]:
+    seen = user.get(), decimal.getcontext().prec
+    user.set(name)
+    decimal.getcontext().prec = 3
+    return seen
+
+
+async def alog_in(name: str) -> tuple[Optional[str], int]:
+    return log_in(name)
+
+
+def pay(path: Path) -> None:
+    note(path, "paying")
+    wait_for(path, ".failed")
+    time.sleep(0.3)
+    note(path, "paid")
+
+
+async def apay(path: Path) -> None:
+    await asyncio.to_thread(pay, path)
+
+
+def fail_once(path: Path, attempt: int) -> None:
+    until(path.exists, "the other step")
+    path.with_suffix(".failed").touch()
+    assert attempt > 1
+
+
+def sibling_fails(path: Path) -> None:
+    job = raftq.current()
+    paying = ThreadPoolExecutor(1).submit(job.step, "pay", pay, path)
+    fail_once(path, job.attempt)
+    paying.result()
+
+
+async def asibling_fails(path: Path) -> None:
+    job = raftq.current()
+    other = job.astep("other", asyncio.to_thread, fail_once, path, job.attempt)
+    await asyncio.gather(job.astep("pay", apay, path), other)
+
+
+async def cancels_a_thread(path: Path) -> None:
+    job = raftq.current()
+    paying = asyncio.ensure_future(job.astep("pay", asyncio.to_thread, pay, path))
+    try:
+        await asyncio.to_thread(fail_once, path, job.attempt)
+        await paying
+    finally:
+        paying.cancel()
+
+
+async def leaves_a_step(path: Path) -> None:
+    async def hang() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            note(path, "unwound")
+
+    step = asyncio.ensure_future(raftq.current().astep("hang", hang))
+    await asyncio.wait([step], timeout=0.05)
+
+
+def effect(path: Path, number: int) -> None:
+    note(path, number)
+    if number == 1:
+        wait_for(path, ".go")
+
+
+async def aeffect(path: Path, number: int) -> None:
+    note(path, number)
+    if number == 1:
+        await await_file(path, ".go")
+
+
+def in_steps(path: Path) -> None:
+    for number in range(3):
+        with contextlib.suppress(Exception):  # This must not complete the job early.
+            raftq.current().step(str(number), effect, path, number)
+
+
+async def in_asteps(path: Path) -> None:
+    for number in range(3):
+        await raftq.current().astep(str(number), aeffect, path, number)
+
+
+def with_cursor(path: Path) -> None:
+    done = raftq.current().cursor("done", 0)
+    for number in range(done.value, 3):
+        effect(path, number)
+        done.save(number + 1)
+
+
+async def with_acursor(path: Path) -> None:
+    done = await raftq.current().acursor("done", 0)
+    for number in range(done.value, 3):
+        await aeffect(path, number)
+        await done.asave(number + 1)
+
+
+def nested(path: Path) -> None:
+    job = raftq.current()
+
+    def outer() -> None:
+        effect(path, 0)
+        effect(path, 1)
+        job.step("inner", int)
+        ThreadPoolExecutor(1).submit(job.step, "in a thread", int).result()
+
+    job.step("outer", outer)
+    job.step("last", effect, path, 2)
+
+
+@app.task
+def notices_the_stop(path: Path) -> None:
+    job = raftq.current()
+    if not path.exists():
+        note(path, "started")
+        try:
+            while True:
+                job.step(str(time.monotonic()), time.sleep, 0.1)
+        finally:
+            note(path, "ended")
+
+
+def outlasts_timeout(path: Path, asks: bool) -> int:
+    job = raftq.current()
+
+    def slow() -> None:
+        note(path, job.attempt)
+        if job.attempt == 1:
+            until(job.cancelled if asks else job._is_cancelled, "the timeout")
+
+    job.step("slow", slow)
+    return job.attempt
+
+
+def cleans_up(path: Path) -> None:
+    try:
+        note(path, "started")
+        until(raftq.current().cancelled, "the cancellation")
+    finally:
+        note(path, "cleaned")
+
+
+async def acleans_up(path: Path) -> None:
+    try:
+        note(path, "started")
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(0.1)
+        note(path, "cleaned")
+
+
+async def races() -> list[str]:
+    """Returns the order in which the steps return in the second attempt."""
+    job, has_won = raftq.current(), asyncio.Event()
+
+    async def slow() -> str:
+        await has_won.wait()
+        return "slow"
+
+    async def fast() -> str:
+        return "fast"
+
+    steps = [asyncio.ensure_future(job.astep(each.__name__, each)) for each in (slow, fast)]
+    first, rest = await asyncio.wait(steps, return_when=asyncio.FIRST_COMPLETED)
+    has_won.set()
+    order = [await step for step in (*first, *rest)]
+    assert job.attempt > 1
+    return [*order, f"{len(first)} first"]
+
+
+def work_until_frozen(path: Path) -> str:
+    note(path, "working")
+    wait_for(path, ".frozen")
+    return "value"
+
+
+async def times_out_a_save(path: Path) -> str:
+    job = raftq.current()
+    step = asyncio.ensure_future(job.astep("call", asyncio.to_thread, work_until_frozen, path))
+    await await_file(path, ".frozen")
+    with contextlib.suppress(asyncio.TimeoutError):
+        await asyncio.wait_for(step, 0.5)
+    note(path, "interrupted")
+    return await job.astep("call", asyncio.to_thread, work_until_frozen, path)
+
+
+@app.task(process=True)
+def alarms_a_save(path: Path) -> str:
+    def ring(*_: object) -> None:
+        raise TimeoutError
+
+    def work() -> str:
+        value = work_until_frozen(path)
+        signal.setitimer(signal.ITIMER_REAL, 0.5)
+        return value
+
+    signal.signal(signal.SIGALRM, ring)
+    with contextlib.suppress(TimeoutError):
+        raftq.current().step("call", work)
+    note(path, "interrupted")
+    return raftq.current().step("call", work)
+
+
+@app.task(process=True)
+def writes_late() -> int:
+    """Lets the thread of the previous job write, and leaves such a thread itself."""
+    for go, thread in late_writers:
+        go.set()
+        thread.join()
+    job, go = raftq.current(), threading.Event()
+
+    def write() -> None:
+        go.wait()
+        print("late")
+        job.progress(50)
+
+    thread = threading.Thread(target=copy_context().run, args=(write,), daemon=True)
+    thread.start()
+    late_writers.append((go, thread))
+    return len(late_writers)
+
+
+def hoards(fails: bool) -> int:
+    gc.disable()
+    if not fails:
+        return len(ballasts)
+    ballasts.add(ballast := Ballast())
+    try:
+        raise KeyError(id(ballast))
+    except KeyError as error:
+        raise OSError("no connection") from error
+
+
+async def ahoards(fails: bool) -> int:
+    return hoards(fails)
+
+
+LOGGING_IN = everywhere(log_in, alog_in)
+FAILING_SIBLINGS = everywhere(sibling_fails, asibling_fails, cancels_a_thread, retries=1)
+LEAVING = everywhere(leaves_a_step, kill_after="100ms")
+RESUMING = everywhere(in_steps, in_asteps, with_cursor, with_acursor, nested)
+OUTLASTING = everywhere(outlasts_timeout, timeout="1s", retries=1)
+CLEANING = everywhere(cleans_up, acleans_up)
+RACING = everywhere(races, retries=1)
+INTERRUPTING = [*everywhere(times_out_a_save), alarms_a_save]
+HOARDING = everywhere(hoards, ahoards)
