@@ -53,7 +53,8 @@ class Scope:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._runs: list[Run] = []
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._is_closed = False
         self._is_told = False  # whether `cancelled()` has returned true
 
@@ -62,7 +63,7 @@ class Scope:
         context, run = self._context, _current.get()
         if not (context._is_cancelled() or context._has_yielded or run and run.is_abandoned):
             return False
-        with self._changed:
+        with self._lock:
             self._is_told = True
             # A caller outside the steps could pass the news to any of them.
             for each in [run] if run in self._runs else self._runs:
@@ -72,7 +73,7 @@ class Scope:
     def check(self) -> Run | None:
         """Raises AttemptEnded if no step may start. Returns the step that the caller is in."""
         context = self._context
-        with self._changed:
+        with self._lock:
             parent = self._enclosing()
             is_over = self._is_closed or context._has_yielded or context._is_cancelled()
             if is_over or context._has_returned and not parent:
@@ -82,7 +83,7 @@ class Scope:
 
     def start_step(self) -> Run | None:
         """Returns None if the attempt must yield, because its worker is stopping."""
-        with self._changed:
+        with self._lock:
             parent = self.check()
             if not parent and self._context._is_stopping():
                 return None
@@ -91,7 +92,7 @@ class Scope:
 
     def start_save(self, run: Run | None = None) -> Run:
         """Admits the save of a step or, without `run`, of a cursor."""
-        with self._changed:
+        with self._lock:
             parent = run.parent if run else self._enclosing()
             is_late = not run and not parent and self._context._has_returned
             if self._is_closed or is_late or run and run.is_told:
@@ -104,8 +105,9 @@ class Scope:
             return run
 
     def end(self, run: Run) -> None:
-        with self._changed:
-            self._runs.remove(run)
+        with self._lock:
+            if run in self._runs:
+                self._runs.remove(run)
             self._changed.notify_all()
 
     def should_yield_after(self, save: Run) -> bool:
@@ -131,7 +133,7 @@ class Scope:
         Returns the number of steps that are still running."""
         context = self._context
         deadline = time.monotonic() + context._kill_after
-        with self._changed:
+        with self._lock:
             while self._has_calls() and time.monotonic() < deadline and not context._is_overdue():
                 self._changed.wait(CANCEL_CHECK_S)
             self._is_closed = True
@@ -151,7 +153,7 @@ class Scope:
         raise AttemptEnded
 
     def _has_calls(self) -> bool:
-        with self._changed:
+        with self._lock:
             return not all(run.is_saving for run in self._runs)
 
     def _enclosing(self) -> Run | None:

@@ -52,20 +52,24 @@ class Ledger:
         codec = ValueCodec("step", name, hint_of_result(function, args))
         if saved := self._claim("step", name):
             return codec.decode(saved["value"])
-        with self._freed_on_error(name):
+        run = None
+        try:  # A signal handler can raise anywhere, even in a `finally` or a context manager.
             run = self.scope.start_step() or self.scope.yield_attempt()
-            try:
-                result = self._call(run, codec, function, args, kwargs)
-                self.write(result.write)
-            finally:
+            result = self._call(run, codec, function, args, kwargs)
+            self.write(result.write)
+            self.scope.end(run)
+            return self._returned(run, result)
+        except BaseException:
+            self._used.discard(name)
+            if run:
                 self.scope.end(run)
-        return self._returned(run, result)
+            raise
 
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
         codec = ValueCodec("step", name, hint_of_result(function, args))
         await self.aread()
         saved = self._claim("step", name)
-        with self._freed_on_error(name):
+        try:
             if saved:
                 await self._wait_for_turn(saved["position"])
                 return codec.decode(saved["value"])
@@ -78,7 +82,10 @@ class Ledger:
                 saving = self._save_step(run, result)
             result = await asyncio.wrap_future(saving)
             await self._wait_for_turn(math.inf)
-        return self._returned(run, result)
+            return self._returned(run, result)
+        except BaseException:
+            self._used.discard(name)
+            raise
 
     def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
         codec = ValueCodec("cursor", name, hint_of_initial(initial) if hint is None else hint)
@@ -223,15 +230,6 @@ class Ledger:
                 )
             self._used.add(name)
         return saved
-
-    @contextlib.contextmanager
-    def _freed_on_error(self, name: str) -> Iterator[None]:
-        try:
-            yield
-        except BaseException:
-            with self._lock:
-                self._used.remove(name)
-            raise
 
     @contextlib.contextmanager
     def _ended_on_error(self, run: Run) -> Iterator[None]:

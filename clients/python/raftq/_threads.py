@@ -26,9 +26,8 @@ class Threads:
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()
         with self._lock:
-            if self._room:
+            if self._room:  # The thread counts itself, because a signal can interrupt `start`.
                 threading.Thread(target=self._run, daemon=True).start()
-                self._room -= 1
             self._waiting.append((request, future))
             self._last = future
         return future
@@ -39,6 +38,10 @@ class Threads:
             self._last.exception()
 
     def _run(self) -> None:
+        with self._lock:
+            if not self._room:
+                return
+            self._room -= 1
         while True:
             with self._lock:
                 if not self._waiting:
