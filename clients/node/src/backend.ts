@@ -76,6 +76,8 @@ export interface StoredJob {
   batch: string | undefined;
   /** The job is the callback of a batch. */
   isBatch: boolean;
+  /** Includes the package's own entries. */
+  meta: Record<string, string>;
 }
 
 export type JobFilter =

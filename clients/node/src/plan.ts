@@ -1,10 +1,11 @@
 // Turns a graph of prepared jobs into jobs with ids, and divides them among requests.
 
+import { createHash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 
 import type { NewJob } from './backend.js';
 import { newJobId } from './ids.js';
-import { RELAY_TASK } from './meta.js';
+import { META_MEMBERS, RELAY_TASK, internalValue } from './meta.js';
 
 /** Maximum prerequisites of a job. A larger fan-in uses a batch. */
 const AFTER_MAX = 64;
@@ -45,6 +46,11 @@ function append(requests: Request[], job: NewJob): void {
     if (last.bytes <= REQUEST_BYTES_MAX) return void last.jobs.push(job);
   }
   requests.push({ kind: 'submit', jobs: [job] });
+}
+
+/** The digest has the format of a job id. */
+function digest(parts: Iterable<string | number>): string {
+  return createHash('sha256').update([...parts].join()).digest('hex').slice(0, 32);
 }
 
 function checkDistinctIds(from: Step[]): void {
@@ -94,12 +100,14 @@ export class Plan {
    */
   adopt(position: number, batches: Map<string, string | undefined>): void {
     const requests: Request[] = [];
-    for (const job of this.requests[position]?.jobs ?? []) {
+    const request = this.requests[position] as Request;
+    for (const job of request.jobs) {
       const callback = job.batch === undefined ? undefined : this.jobs.get(job.batch);
       const isAdopted = batches.has(job.id);
       if (isAdopted) job.batch = batches.get(job.id);
-      append(requests, job);
-      if (isAdopted && callback) this.#relay(requests, job.id, callback, callback.id);
+      if (request.kind === 'open') requests.push(request);
+      else append(requests, job);
+      if (isAdopted && callback) this.#relay(requests, job.id, job.id, callback, callback.id);
     }
     this.requests.splice(position, 1, ...requests);
   }
@@ -109,10 +117,7 @@ export class Plan {
     const from = Array.isArray(step.from) ? step.from : step.from ? [step.from] : [];
     const visit: Visit = { step, from, inputs: new Set() };
     if (from.length > 1) checkDistinctIds(from);
-    if (from.length <= AFTER_MAX) return visit;
-    if (step.job.id !== undefined) {
-      throw new TypeError(`a fan-in of more than ${AFTER_MAX} jobs cannot have an \`id\``);
-    }
+    if (from.length <= AFTER_MAX || this.jobs.has(step.job.id ?? '')) return visit;
     visit.callback = this.#newJob(step.job, parent?.id);
     this.jobs.set(visit.callback.id, visit.callback);
     this.requests.push({ kind: 'open', jobs: [visit.callback] });
@@ -122,8 +127,12 @@ export class Plan {
   #finish({ step, inputs, callback }: Visit, parent?: NewJob): void {
     const job = callback ?? this.#newJob(step.job, parent?.id);
     this.#ids.set(step, job.id);
+    if (inputs.size <= AFTER_MAX) {
+      if (inputs.size > 0) job.after = [...inputs];
+    } else if (step.job.id !== undefined) {
+      job.meta = { ...job.meta, [META_MEMBERS]: internalValue(digest(inputs)) };
+    }
     if (callback) return void this.requests.push({ kind: 'close', id: job.id, jobs: [] });
-    if (inputs.size > 0) job.after = [...inputs];
     const twin = this.jobs.get(job.id);
     if (!twin) {
       this.jobs.set(job.id, job);
@@ -143,17 +152,30 @@ export class Plan {
   /** Returns the job itself, or a relay if the job cannot take this place among the inputs. */
   #asInput(id: string, { step, inputs, callback }: Visit): string {
     if (!inputs.has(id) && (!callback || this.jobs.get(id)?.batch === callback.id)) return id;
-    return this.#relay(this.requests, id, step.job, callback?.id);
+    return this.#relay(this.requests, id, inputs.size, step.job, callback?.id);
   }
 
-  /** Adds a job that passes a result on, because a job joins only one batch, and only when new. */
-  #relay(requests: Request[], input: string, reader: Step['job'], batch?: string): string {
-    const { queue, tags, priority } = reader;
+  /**
+   * Adds a job that passes a result on, because a job joins only one batch, and only when it is
+   * new. `place` tells the relays of one reader apart.
+   */
+  #relay(
+    requests: Request[],
+    input: string,
+    place: string | number,
+    { id: reader, queue, tags, priority }: Step['job'],
+    batch: string | undefined,
+  ): string {
     const meta = { task: RELAY_TASK, task_input: 'result' };
-    const job = this.#newJob({ queue, payload: 'null', meta, after: [input] }, batch);
-    Object.assign(job, tags && { tags }, priority !== undefined && { priority });
-    this.jobs.set(job.id, job);
-    append(requests, job);
+    const template: Step['job'] = { queue, payload: 'null', meta, after: [input] };
+    Object.assign(template, tags && { tags }, priority !== undefined && { priority });
+    // A repeated submit of a reader with a chosen id must name the same relays.
+    if (reader !== undefined && !this.generated.has(reader)) template.id = digest([reader, place]);
+    const job = this.#newJob(template, batch);
+    if (!this.jobs.has(job.id)) {
+      this.jobs.set(job.id, job);
+      append(requests, job);
+    }
     return job.id;
   }
 }

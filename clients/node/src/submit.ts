@@ -7,7 +7,9 @@ import { SubmittedGraph } from './flow-cancel.js';
 import { type Submission, around } from './hooks.js';
 import { Job } from './job.js';
 import { toJson } from './json.js';
-import { META_APP, META_VERSION, RELAY_TASK, internalValue, readInternal } from './meta.js';
+import {
+  META_APP, META_MEMBERS, META_VERSION, RELAY_TASK, internalValue, readInternal,
+} from './meta.js';
 import {
   type CheckedSchedule, type CheckedSubmit, checkCombination, groupName, metaEntries, metaExcess,
   uniqueKey,
@@ -171,14 +173,16 @@ export class Submitter {
   }
 }
 
-/** The cluster ignores metadata when it compares two jobs, so it cannot tell their tasks apart. */
-async function checkSameTask(backend: Backend, { id, meta }: NewJob): Promise<void> {
-  const { task } = (await backend.get(id)).info;
-  if (task === meta.task) return;
-  throw new RaftqError(
-    'ALREADY_EXISTS',
-    `job ${id} already exists for another task (${task ?? 'none'}): give each job its own \`id\``,
+/** When it compares two jobs, the cluster ignores their tasks and the members of their batches. */
+async function checkSameJob(backend: Backend, { id, meta }: NewJob): Promise<void> {
+  const stored = (await backend.get(id)).meta;
+  const conflict = (what: string) => new RaftqError(
+    'ALREADY_EXISTS', `job ${id} already exists ${what}: give each job its own \`id\``,
   );
+  if (stored.task !== meta.task) throw conflict(`for another task (${stored.task ?? 'none'})`);
+  if (readInternal(stored, META_MEMBERS) !== readInternal(meta, META_MEMBERS)) {
+    throw conflict('with other inputs');
+  }
 }
 
 /** Returns the stored batches of those jobs that exist, but not in the batch that is planned. */
@@ -234,7 +238,7 @@ async function execute(backend: Backend, plan: Plan): Promise<Map<string, Accept
         if (hasSameId && !created) repeated.push(job);
         accepted.set(job.id, { id: outcome.id, created });
       }
-      if (repeated.length > 0) await Promise.all(repeated.map((it) => checkSameTask(backend, it)));
+      if (repeated.length > 0) await Promise.all(repeated.map((it) => checkSameJob(backend, it)));
     }
     return accepted;
   } catch (error) {

@@ -63,8 +63,8 @@ function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
 }
 
 function stored({ job, info, result, isBatch }: Entry): StoredJob {
-  const { unique, after = [], batch } = job;
-  return { info: { ...info }, result, unique, after, batch, isBatch };
+  const { unique, after = [], batch, meta } = job;
+  return { info: { ...info }, result, unique, after, batch, isBatch, meta };
 }
 
 /** Like a worker, stops waiting for a handler that still runs `killAfterMs` after its abort. */
@@ -126,19 +126,12 @@ export class MemoryQueue implements Backend, TestQueue {
 
   async submit(jobs: NewJob[]): Promise<Accepted[]> {
     await Promise.resolve();
-    const identity = (job: NewJob) => ({ ...job, batch: job.batch, meta: null });
-    for (const job of jobs) {
-      this.#grant(job);
-      const known = this.#entries.get(job.id)?.job;
-      if (known && !isDeepStrictEqual(identity(known), identity(job))) {
-        throw new RaftqError('ALREADY_EXISTS', `job ${job.id} exists with other content`);
-      }
-    }
+    for (const job of jobs) this.#check(job);
     return jobs.map((job) => this.#add(job, false));
   }
 
   openBatch(callback: NewJob): Promise<Accepted> {
-    this.#grant(callback);
+    this.#check(callback);
     return Promise.resolve(this.#add(callback, true));
   }
 
@@ -272,6 +265,16 @@ export class MemoryQueue implements Backend, TestQueue {
 
   #connected(id: string): Entry[] {
     return connected([...this.#entries.values()], this.#find(id));
+  }
+
+  /** Throws if the cluster would reject the job, or could never start it. */
+  #check(job: NewJob): void {
+    this.#grant(job);
+    const identity = (it: NewJob) => ({ ...it, batch: it.batch, meta: null });
+    const known = this.#entries.get(job.id)?.job;
+    if (known && !isDeepStrictEqual(identity(known), identity(job))) {
+      throw new RaftqError('ALREADY_EXISTS', `job ${job.id} exists with other content`);
+    }
   }
 
   /** Returns a job's resources. Throws if the job could never start. */

@@ -79,6 +79,27 @@ testBoth({
     };
   },
 
+  'a fan-in with an id runs once at any size, and rejects other inputs': (app, queue) => {
+    const { source, echo, takeRuns } = declare(app, queue);
+    return async () => {
+      for (const length of [3, 65]) {
+        const members = range(length).map((n) => source.with(n, { id: randomUUID() }));
+        await members[1]?.submit();
+        const id = randomUUID();
+        const fanIn = (some = [...members, ...members.slice(0, 1)]) =>
+          app.all(some).pipe(echo, { id });
+        for (const created of [true, false]) {
+          const [job] = await app.all([fanIn(), fanIn()]).submit();
+          assert.deepEqual([job.created, await job.result()], [created, [...range(length), 0]]);
+        }
+        const other = fanIn([...members, source.with(-1)]);
+        await assert.rejects(other.submit(), { code: 'ALREADY_EXISTS', unknown: false });
+        assert.deepEqual(takeRuns(), range(length));
+        assert.deepEqual((await app.job(id).info()).meta, { task: 'echo', task_input: 'results' });
+      }
+    };
+  },
+
   'cancel() spares a shared job until its last flow is cancelled': (app, queue) => {
     const { source, echo } = declare(app, queue);
     return async () => {

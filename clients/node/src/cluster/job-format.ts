@@ -95,6 +95,7 @@ export function stored(job: JobBody): StoredJob {
     after: job.after ?? [],
     batch: job.batch ?? undefined,
     isBatch: job.members !== undefined,
+    meta,
   };
 }
 
