@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from . import _sentry
-from ._codec import Mismatch, UnknownField
+from ._codec import Mismatch, UnknownField, dumps
 from ._context import Context, activated, active
 from ._core import (
     RETRY_AFTERS_MAX,
@@ -57,7 +57,7 @@ class Outcome(NamedTuple):
     hold_group: bool = False
     traceback: str = ""
     is_skipped: bool = False
-    """Whether this is a failure handler that had nothing to do."""
+    """Whether this is a relay, or a failure handler that had nothing to do."""
     is_captured: bool = False
     """Whether the task's process has sent the failure to Sentry."""
     has_yielded: bool = False
@@ -103,6 +103,14 @@ def read_inputs(context: Context, read: Callable[[], list[Map]]) -> list[object]
         return [] if kind is None else previous_results(kind, read())
     except (Final, RetryAfter) as error:
         return failure(error)
+
+
+def relay(context: Context, read: Callable[[], list[Map]]) -> Outcome:
+    """Runs the built-in task that passes a shared job's result to a fan-in."""
+    previous = read_inputs(context, read)
+    if isinstance(previous, Outcome):
+        return previous
+    return Outcome(dumps(previous[0] if previous else None), is_skipped=True)
 
 
 def previous_results(kind: str, inputs: Iterable[Map]) -> list[object]:

@@ -3,12 +3,12 @@ branches use it."""
 
 from __future__ import annotations
 
-import graphlib
 import hashlib
 from collections.abc import Generator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ._core import Map, new_job_id
+from ._meta import RELAY_TASK
 
 if TYPE_CHECKING:
     from ._app import App
@@ -24,11 +24,11 @@ class Graph:
     def __init__(self, app: App) -> None:
         self._app = app
         self.given_ids: set[bytes] = set()
-        self._jobs: dict[bytes, Map] = {}
+        self.jobs: dict[bytes, Map] = {}  # Each job follows the jobs that it refers to.
+        self._positions: dict[bytes, int] = {}
         self._steps: dict[bytes, Step[Any]] = {}  # the first step with each given id
         self._inputs: dict[bytes, list[bytes]] = {}
         self._handled: set[tuple[bytes, int]] = set()  # a job, and the identity of its handler
-        self._has_early_member = False  # whether a job was added before its batch
 
     def add(self, last: Step[Any]) -> bytes:
         """Adds the jobs of a step, and returns the id of its own job. It keeps its own stack,
@@ -43,26 +43,6 @@ class Graph:
                 stack.pop()
                 job_id = finished.value
         return bytes(job_id)
-
-    def in_order(self) -> list[Map]:
-        """Returns the jobs so that each follows its prerequisites and its batch's callback. A
-        callback gets the results of its members in this order."""
-        if not self._has_early_member:
-            return list(self._jobs.values())
-        sorter: graphlib.TopologicalSorter[bytes] = graphlib.TopologicalSorter()
-        for job_id, job in self._jobs.items():
-            sorter.add(job_id, *job.get("after", ()))
-            previous = job_id
-            for member in self._inputs[job_id] if job.get("hold") else ():
-                sorter.add(member, previous)
-                previous = member if "task_input" in job["meta"] else job_id
-        try:
-            return [self._jobs[job_id] for job_id in sorter.static_order()]
-        except graphlib.CycleError:
-            raise ValueError(
-                f"invalid workflow: a fan-in of more than {AFTER_MAX} jobs must list a shared job "
-                "before the jobs that follow it"
-            ) from None
 
     def _add_step(self, step: Step[Any]) -> Generator[Step[Any], bytes, bytes]:
         """Yields each step that must be added, and receives the id of its job."""
@@ -94,28 +74,43 @@ class Graph:
         return job_id
 
     def _add_with_inputs(self, step: Step[Any], job: Map) -> Generator[Step[Any], bytes, None]:
-        steps, inputs = _inputs_of(step), []
+        steps = _inputs_of(step)
         if step._takes_input:
             kind = "results" if hasattr(step._source, "_steps") else "result"
             job["meta"] = {**job["meta"], "task_input": kind}
         is_batch = len(steps) > AFTER_MAX
         if is_batch and not self._add_callback(step, job, steps):
             return
+        inputs: list[bytes] = []
+        after: list[bytes] = []
         for each in steps:
-            self._has_early_member |= is_batch and each._job.get("job_id") in self._jobs
-            inputs.append((yield each))
-        if len(set(inputs)) < len(inputs):
-            raise ValueError(f"{_SAME_ID}: list a job only once in a fan-in")
+            first_new = len(self.jobs)
+            direct = yield each
+            inputs.append(direct)
+            if direct in after or is_batch and self._positions[direct] < first_new:
+                direct = self._add_relay(direct, job, len(inputs))
+            if is_batch:
+                self.jobs[direct]["batch"] = job["job_id"]
+            else:
+                after.append(direct)
         self._inputs[job["job_id"]] = inputs
         if not is_batch:
-            job["after"] = inputs
-            return self._put(job)
-        for member in inputs:
-            if self._jobs[member].setdefault("batch", job["job_id"]) != job["job_id"]:
-                raise ValueError(
-                    f"invalid workflow: job {member.hex()} is listed in two fan-ins of more than "
-                    f"{AFTER_MAX} jobs, but can be in only one: let one fan-in feed both branches"
-                )
+            job["after"] = after
+            self._put(job)
+
+    def _add_relay(self, source: bytes, reader: Map, position: int) -> bytes:
+        """Adds a job that passes a result on. A job can be a prerequisite of another only once, and
+        can join only one batch, where the order of the submits is the order of the results."""
+        relay_id = new_job_id()
+        if reader["job_id"] in self.given_ids:
+            self.given_ids.add(relay_id := _derived_id(reader["job_id"], b"%d" % position))
+        meta = {"task": RELAY_TASK}
+        if "task_input" in reader["meta"]:
+            meta["task_input"] = "result"
+        relay = {"job_id": relay_id, "payload": b"null", "meta": meta, "after": [source]}
+        inherited = ("queue", "tags", "priority", "keep_output")
+        self._put(relay | {name: reader[name] for name in inherited if name in reader})
+        return relay_id
 
     def _add_callback(self, step: Step[Any], job: Map, members: Sequence[Step[Any]]) -> bool:
         """Adds the last job of a large fan-in. Returns False if the graph already has it."""
@@ -127,8 +122,7 @@ class Graph:
                     "duplicate them; give every job a job_id, or remove it from the last step"
                 )
         elif all(ids):  # The id is part of each member, so a repeated submit needs the same one.
-            content = b"".join([*ids, step._task.name.encode(), job["payload"]])
-            job["job_id"] = hashlib.sha256(content).digest()[:16]
+            job["job_id"] = _derived_id(*ids, step._task.name.encode(), job["payload"])
             self.given_ids.add(job["job_id"])
             if first := self._steps.get(job["job_id"]):
                 _check_same(first, step)
@@ -148,14 +142,20 @@ class Graph:
             earlier |= new
             unvisited += new
         # Only this job decides. The others let the handler read the original error.
-        others = [each for each in self._jobs if each in earlier] if earlier else []
+        others = sorted(earlier, key=self._positions.__getitem__)
         if "job_id" in handler:
             self.given_ids.add(handler["job_id"])
         self._put({"job_id": new_job_id(), **handler, "after": [*others[1 - AFTER_MAX :], job_id]})
 
     def _put(self, job: Map) -> None:
-        if self._jobs.setdefault(job["job_id"], job) is not job:
+        if job["job_id"] in self.jobs:
             raise ValueError(_SAME_ID)
+        self._positions[job["job_id"]] = len(self.jobs)
+        self.jobs[job["job_id"]] = job
+
+
+def _derived_id(*parts: bytes) -> bytes:
+    return hashlib.sha256(b"".join(parts)).digest()[:16]
 
 
 def _check_same(first: Step[Any], second: Step[Any]) -> None:

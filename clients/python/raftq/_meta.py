@@ -28,6 +28,9 @@ UNSET = "task_unset"
 # The queue of every application that has not chosen one.
 SHARED_QUEUE = "tasks"
 
+# The built-in task that returns the result of its prerequisite. Node.js has it too.
+RELAY_TASK = "raftq.relay"
+
 # Starts the label of an application that has neither a name nor a project.
 DIRECTORY = "dir="
 

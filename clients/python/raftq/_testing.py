@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._attempt import Outcome, conclude, find_task, limit_delay, read_inputs, run_attempt
+from ._attempt import Outcome, conclude, find_task, limit_delay, read_inputs, relay, run_attempt
 from ._backend import check_same_task
 from ._context import Context
 from ._core import (
@@ -33,7 +33,7 @@ from ._event_loop import EventLoop
 from ._handles import JobHandle
 from ._logs import JobLog, capturing, sink
 from ._memory_jobs import MemoryJob, MemoryStore, workflow_of
-from ._meta import visible
+from ._meta import RELAY_TASK, visible
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY, Duration, milliseconds
 from ._signature import arguments_of
 
@@ -189,15 +189,7 @@ class MemoryQueue:
                 progress={"percent": p, "note": note}
             ),
         )
-        task = find_task(self._app, context)
-        assert not isinstance(task, Outcome), "only the application's own tasks can be submitted"
-        previous = read_inputs(
-            context, lambda: [{**each.state, "result": each.state["stdout"]} for each in job.inputs]
-        )
-        if isinstance(previous, Outcome):
-            outcome, job.exception = previous, None
-        else:
-            outcome, job.exception = run_attempt(task, context, previous, loop, log.write)
+        outcome, job.exception = self._call(job, context, loop, log)
         outcome = limit_delay(context, outcome, at_most_once)
         log.write(outcome.traceback)
         conclude(self._app, context, outcome, job.exception, in_test=True)
@@ -207,6 +199,21 @@ class MemoryQueue:
                 self._record(job, outcome)
         if isinstance(job.exception, KeyboardInterrupt):
             raise job.exception
+
+    def _call(
+        self, job: MemoryJob, context: Context, loop: EventLoop, log: JobLog
+    ) -> tuple[Outcome, BaseException | None]:
+        def inputs() -> list[Map]:
+            return [{**each.state, "result": each.state["stdout"]} for each in job.inputs]
+
+        if context.task == RELAY_TASK:
+            return relay(context, inputs), None
+        task = find_task(self._app, context)
+        assert not isinstance(task, Outcome), "only the application's own tasks can be submitted"
+        previous = read_inputs(context, inputs)
+        if isinstance(previous, Outcome):
+            return previous, None
+        return run_attempt(task, context, previous, loop, log.write)
 
     def _grant(self, request: Map) -> Map:
         """Returns a job's resources. Raises ValueError if the job could never start."""

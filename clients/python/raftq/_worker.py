@@ -15,6 +15,7 @@ from ._attempt import (
     find_task,
     limit_delay,
     read_inputs,
+    relay,
     release,
     run_attempt,
 )
@@ -34,7 +35,7 @@ from ._core import (
 from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._live_logs import LiveLogs
 from ._logs import FORMAT, JobLog, capturing
-from ._meta import SHARED_QUEUE, owner_of, visible
+from ._meta import RELAY_TASK, SHARED_QUEUE, owner_of, visible
 from ._neighbours import Neighbours, with_label
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
@@ -198,6 +199,8 @@ class TaskWorker:
     def _attempt(
         self, job: Job, context: Context, job_log: JobLog
     ) -> tuple[Outcome, BaseException | None]:
+        if context.task == RELAY_TASK:
+            return relay(context, lambda: self._inputs(job)), None
         label, implementation = owner_of(job.meta)
         if self._neighbours.should_leave(context.task, label, implementation):
             error = f"the job belongs to another application ({label}): give each its own queue"

@@ -140,7 +140,7 @@ class _Request:
         self._steps, self._app = steps, steps[-1]._task.app
         graph = Graph(self._app)
         self._ids = [graph.add(step) for step in steps]
-        self._jobs, self._given_ids = graph.in_order(), graph.given_ids
+        self._jobs, self._given_ids = list(graph.jobs.values()), graph.given_ids
 
     def send(self) -> list[JobHandle[Any]]:
         with self._hooked():

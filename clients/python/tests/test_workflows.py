@@ -86,18 +86,23 @@ class InMemory(unittest.TestCase):
                 job = raftq.gather(*members).then(tasks.total).submit()
                 self.assertEqual(job.result(DEADLINE_S), count)
 
-    def test_sharing_that_the_cluster_cannot_express_is_rejected(self):
+    def test_a_shared_step_can_be_listed_anywhere_and_repeatedly(self):
+        for count in (3, 65):
+            numbers = [2**-power for power in range(count)]
+            steps = [self.with_id(tasks.invert).prepare(1 / number) for number in numbers]
+            late = steps[0].then(self.with_id(tasks.invert))
+            lists = [late, *steps, steps[1]], steps[::-1]
+            workflow = raftq.gather(*(raftq.gather(*each).then(tasks.echo) for each in lists))
+            for _ in range(2):
+                results = workflow.submit().result(DEADLINE_S)
+                self.assertEqual(results, [[1, *numbers, 0.5], numbers[::-1]])
+
+    def test_different_steps_cannot_have_the_same_id(self):
         task = self.with_id(tasks.invert)
-        shared, others = task.prepare(1), [tasks.invert.prepare(1)] * 64
-        large = raftq.gather(shared, *others)
-        for step, message in [
-            (raftq.gather(shared, task.prepare(2)), "same id"),
-            (raftq.gather(*(tasks.invert.prepare(1).then(task) for _ in range(2))), "same id"),
-            (raftq.gather(shared, shared).then(tasks.total), "only once in a fan-in"),
-            (raftq.gather(large.then(tasks.total), large.then(tasks.total)), "two fan-ins"),
-            (raftq.gather(shared.then(tasks.invert), shared, *others).then(tasks.total), "before"),
-        ]:
-            self.assertRaisesRegex(ValueError, message, step.submit)
+        for steps in task.map([1, 2]), raftq.gather(*(task.prepare(n).then(task) for n in (1, 1))):
+            self.assertRaisesRegex(ValueError, "same id", steps.submit)
+        steps = raftq.gather(*(tasks.invert.prepare(1).then(task) for _ in range(2)))
+        self.assertRaisesRegex(ValueError, "same id", steps.submit)
 
     def test_a_chain_can_exceed_the_recursion_limit(self):
         step = tasks.invert.options(delay="1h").prepare(1)

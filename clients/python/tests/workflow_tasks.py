@@ -18,5 +18,10 @@ def total(numbers: list[float]) -> float:
 
 
 @app.task
+def echo(numbers: list[float]) -> list[float]:
+    return numbers
+
+
+@app.task
 def report(prefix: str) -> Optional[str]:
     return f"{prefix}: {raftq.current().failure}"
