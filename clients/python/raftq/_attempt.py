@@ -168,7 +168,7 @@ def run_attempt(
             raise
         if context._has_yielded:
             return Outcome(has_yielded=True), None
-        return failure(error, task._is_final), error
+        return failure(error, task._is_final, _has_retry(context)), error
     finally:
         active.reset(tokens[0])
         sink.reset(tokens[1])
@@ -223,8 +223,15 @@ def _encode_result(task: BaseTask[..., Any], value: object) -> bytes:
     return result
 
 
+def _has_retry(context: Context) -> bool:
+    """The cluster uses no retry for a chosen delay, so the worker counts the attempts itself."""
+    return context.retries_left > 0 and context.attempt - context._forgiven <= context._retries
+
+
 def failure(
-    raised: BaseException, is_final: Callable[[BaseException], bool] = lambda error: False
+    raised: BaseException,
+    is_final: Callable[[BaseException], bool] = lambda error: False,
+    has_retry: bool = True,
 ) -> Outcome:
     """Returns the outcome of an attempt that raised an exception."""
     error: Any = raised
@@ -232,8 +239,12 @@ def failure(
         error = error.exceptions[0]
     if isinstance(error, RetryAfter):
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
+        text = f"retry after {error.seconds:g} s" + (_excerpt(f": {reason}") if reason else "")
+        if getattr(error, "counts", False) and not has_retry:
+            text += "; the job has no retry left"
+            return Outcome(error=text, final=True, traceback=_traceback(raised))
         return Outcome(
-            error=f"retry after {error.seconds:g} s" + (_excerpt(f": {reason}") if reason else ""),
+            error=text,
             retry_after_ms=round(error.seconds * 1000),
             hold_group=error.hold_group,
         )

@@ -70,6 +70,8 @@ class Context:
     _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
     _has_yielded: bool = field(default=False, repr=False, compare=False)
     """Whether the attempt has ended between two steps, because its worker is stopping."""
+    _forgiven: int = field(default=0, repr=False, compare=False)
+    """The number of attempts before the job's last known progress."""
     _steps_left_running: int = field(default=0, repr=False, compare=False)
 
     @property

@@ -24,12 +24,23 @@ def failed_prerequisite(error: str) -> bytes | None:
 class RetryAfter(_core.RetryAfter):
     """Raise this in a task to run the job again after a delay, without using up a retry.
 
+    With `counts`, the job fails instead once it has run again as often as its `retries` allow.
     With `hold_group`, the other jobs of the job's group also wait. Unlike the class of raftq.py,
     this one accepts any `Duration`.
     """
 
-    def __init__(self, seconds: Duration, message: str = "", hold_group: bool = False) -> None:
+    counts = False
+
+    def __init__(
+        self,
+        seconds: Duration,
+        message: str = "",
+        hold_group: bool = False,
+        *,
+        counts: bool = False,
+    ) -> None:
         super().__init__(delay_ms("delay", seconds) / 1000, message, hold_group)
+        self.counts = counts
 
 
 class AttemptEnded(Exception):

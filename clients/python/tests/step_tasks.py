@@ -252,6 +252,15 @@ def double(number: int) -> int:
     return 2 * number
 
 
+def deliver(path: Path, progresses: bool) -> None:
+    job = raftq.current()
+    note(path, job.attempt)
+    if progresses and job.attempt >= 3:
+        job.step("once", int)
+    raise raftq.RetryAfter("1ms", "502", counts=True)
+
+
+DELIVERING = everywhere(deliver, retries=5)
 RESUMING = [*everywhere(resume, retries=1), *everywhere(aresume, retries=1)]
 STALLING = everywhere(stall, retries=1)
 PARALLEL = [*everywhere(in_threads, retries=1), *everywhere(in_coroutines, retries=1)]

@@ -72,6 +72,16 @@ class Everywhere:
                 # An unchanged cursor restores no retry.
                 self.assertEqual(words(path.with_suffix(".outcomes")), ["retrying", "failed"] * 3)
 
+    def test_a_counted_delay_uses_up_a_retry(self):
+        for task in tasks.DELIVERING:
+            for retries, progresses, attempts in (5, False, 6), (0, False, 1), (5, True, 8):
+                with self.subTest(task.name, retries=retries, progresses=progresses):
+                    job = task.options(retries=retries).submit(path := self.new_path(), progresses)
+                    error = self.failure(job).error
+                    self.assertEqual(error, "retry after 0.001 s: 502; the job has no retry left")
+                    outcomes = words(path.with_suffix(".outcomes"))
+                    self.assertEqual(outcomes, ["retrying"] * (attempts - 1) + ["failed"])
+
     def test_parallel_steps_run_once(self):
         for task in tasks.PARALLEL:
             with self.subTest(task.name):
