@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import inspect
 import os
 import re
@@ -27,6 +28,7 @@ from ._options import (
     Duration,
     Resources,
     TaskOptions,
+    _flag,
     binary_id,
     checked_name,
     convert_options,
@@ -74,7 +76,8 @@ class App:
     that do not set those options. `timeout` bounds each request with its retries. `token` replaces
     the process's token for submits and results, but not for running jobs, so that a worker can
     submit further jobs. A task process is replaced after `max_jobs_per_process` jobs, or once it
-    uses more than `max_process_memory` bytes.
+    uses more than `max_process_memory` bytes. With `qualified_names`, a task's default name starts
+    with its module, as in `shop.tasks.charge`.
     """
 
     _unknown_task_advice = ""
@@ -90,6 +93,7 @@ class App:
         defaults: TaskOptions | None = None,
         max_jobs_per_process: int | None = None,
         max_process_memory: int | None = None,
+        qualified_names: bool = False,
     ) -> None:
         caller = sys._getframe(1).f_globals
         self._module = str(caller.get("__name__", "__main__"))
@@ -98,6 +102,7 @@ class App:
         root = root_of(caller)
         self._identity = Identity(name, project_of(root), root)
         self._token = token
+        self._qualifies_names = _flag("qualified_names", qualified_names)
         self._queue = SHARED_QUEUE if queue is None else checked_name("queue", queue)
         self._defaults = convert_options(defaults or {}, _DEFAULTABLE)
         self._max_jobs_per_process = positive_or_none("max_jobs_per_process", max_jobs_per_process)
@@ -257,7 +262,8 @@ class App:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"invalid task {function.__name__}: a task cannot be a generator")
         options = self._with_defaults(options)
-        name = options.pop("name", None) or checked_name("task name", function.__name__)
+        default = _qualified_name(function) if self._qualifies_names else function.__name__
+        name = options.pop("name", None) or checked_name("task name", default)
         if name in self._tasks:
             module = self._tasks[name].function.__module__
             raise ValueError(f"{module} already has a task named {name}: pass another with name=")
@@ -333,8 +339,23 @@ def _check_schedule(schedule: object, missed: object) -> None:
 
 
 def _default_name(module: Map) -> str:
-    name = module.get("__name__", "app")
+    return re.sub(r"[^A-Za-z0-9._-]", "_", _import_name(module))[-64:]
+
+
+def _import_name(module: Map) -> str:
+    """Returns the name of a module, which must not depend on whether it runs as a script."""
+    name: str = module.get("__name__", "app")
     if name in ("__main__", "__mp_main__"):
         spec = module.get("__spec__")
         name = spec.name if spec else Path(module.get("__file__", "app")).stem
-    return re.sub(r"[^A-Za-z0-9._-]", "_", name)[-64:]
+    return name
+
+
+def _qualified_name(function: Any) -> str:
+    """Returns the module and name of a function, shortened with a hash if that is not valid."""
+    module = getattr(inspect.unwrap(function), "__globals__", {"__name__": function.__module__})
+    path = f"{_import_name(module)}.{function.__name__}"
+    if re.fullmatch(r"[A-Za-z0-9._]{1,64}", path):
+        return path
+    tail = re.sub(r"[^A-Za-z0-9._]", "_", path)[-55:]
+    return f"{tail}-{hashlib.sha256(path.encode()).hexdigest()[:8]}"

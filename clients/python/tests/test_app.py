@@ -72,6 +72,21 @@ class Declarations(Case):
         with self.assertRaisesRegex(ValueError, "different values of limit_per_group"):
             self.app.task(self.add.function, name="two", limit_per_group=2)
 
+    def test_names_can_start_with_the_module(self):
+        def name_in(module, **names):
+            names["__name__"] = module
+            exec("def send(): ...", names)
+            return raftq.App(qualified_names=True).task(names["send"]).name
+
+        self.assertEqual(name_in("shop.mail"), "shop.mail.send")
+        self.assertEqual(name_in("__main__", __file__="/srv/shop.py"), "shop.send")
+        self.assertEqual(name_in("m" * 59), "m" * 59 + ".send")
+        first, second = (name_in(start + "m" * 59) for start in "ab")
+        self.assertRegex(first, r"^m{50}\.send-[0-9a-f]{8}$")
+        self.assertNotEqual(first, second)
+        app = raftq.App(qualified_names=True)
+        self.assertEqual(app.task(self.add.function, name="add").name, "add")
+
     def test_a_task_is_still_a_function(self):
         self.assertEqual(self.add(1, 2), 3)
         self.assertEqual(asyncio.run(self.collect([1])), [1])
