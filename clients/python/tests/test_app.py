@@ -105,6 +105,12 @@ class Declarations(Case):
         )
         self.assertEqual([job.group for job in self.jobs.submitted], ["2", "3"])
 
+    def test_a_star_import_gives_only_the_names_of_the_package(self):
+        names = {}
+        exec("from raftq import *", names)
+        self.assertLessEqual({"App", "Client", "RetryAfter", "NOT_FOUND"}, names.keys())
+        self.assertEqual(names.keys() & {"os", "datetime", "Any"}, set())
+
     def test_the_package_behaves_like_the_single_file(self):
         self.assertIs(raftq._Pool, raftq._core._Pool)
         with mock.patch("raftq.TRY_SECONDS", 1):
