@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
-import inspect
 import json
 import logging
 import os
 import random
 import traceback
 from collections.abc import Callable, Iterable, Sequence
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from . import _sentry
@@ -148,7 +148,7 @@ def run_attempt(
             args, kwargs = _arguments(task, context, previous)
             try:
                 value = task.function(*args, **kwargs)
-                if inspect.iscoroutine(value):
+                if isinstance(value, CoroutineType):
                     value = loop.run(value, context._is_cancelled)
             except (asyncio.CancelledError, AttemptEnded) as error:
                 if reason := context._timeout_error():

@@ -77,8 +77,14 @@ class Codec:
         # The parts of the hint that JSON cannot represent. Their values are rejected.
         self.unsupported = compiler.unsupported
         self.has_models = compiler.has_models
+        # The classes whose values are the same in JSON, and need neither conversion nor check.
+        scalars = (_NONE, bool, int, str)
+        matching = scalars if hint is Any else [each for each in scalars if each is hint]
+        self._unchanged = {each for each in matching if each not in _registered}
 
-    def encode(self, value: object) -> Any:
+    def encode(self, value: Any) -> Any:
+        if type(value) in self._unchanged and (type(value) is not str or value.isascii()):
+            return value
         data = convert_at(self._name, self._encode, value)
         try:
             convert_at(self._name, functools.partial(self._check, value), data)
@@ -91,6 +97,8 @@ class Codec:
 
     def decode(self, data: object, is_strict: bool) -> Any:
         """Unless `is_strict`, a model drops unknown fields, as Pydantic does by default."""
+        if type(data) in self._unchanged:
+            return data
         try:
             return convert_at(self._name, self._decoder("decode"), data)
         except UnknownField as error:

@@ -63,13 +63,13 @@ class LiveLogs:
 
     def end(self, job: Job) -> None:
         with self._lock:
-            attempt, now = self._attempts[job.fence], time.monotonic()
+            attempt = self._attempts[job.fence]
             attempt.has_ended = True
             if attempt.was_read:
-                self._lingering.append((now + LINGER_S, job.fence))
+                self._lingering.append((time.monotonic() + LINGER_S, job.fence))
             else:
                 del self._attempts[job.fence]
-            while self._lingering and self._lingering[0][0] <= now:
+            while self._lingering and self._lingering[0][0] <= time.monotonic():
                 self._attempts.pop(self._lingering.popleft()[1], None)
 
     def follow(self, leader: str | None) -> None:

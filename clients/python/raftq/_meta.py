@@ -40,7 +40,7 @@ _EXPENDABLE = ("baggage", "tracestate")
 
 def is_checked(meta: Mapping[str, str]) -> bool:
     """Whether this package has set `ORIGIN`. An application may use that name for itself."""
-    return meta.get(ORIGIN, "").partition(" ")[0] == "python"
+    return ORIGIN in meta and (meta[ORIGIN] == "python" or meta[ORIGIN][:7] == "python ")
 
 
 def visible(meta: Mapping[str, str]) -> dict[str, str]:

@@ -34,11 +34,14 @@ class ProgressReporter:
 
     def close(self) -> None:
         """Sends the last value, which must precede the attempt's report."""
+        self._is_closed = True
+        if self._latest is None:  # A report that sets it later finds the reporter closed.
+            return
         with self._lock:
-            self._is_closed = True
-        if self._sender:
-            self._sender[1].set()
-            self._sender[0].join()
+            sender = self._sender
+        if sender:
+            sender[1].set()
+            sender[0].join()
 
     def _send(self, closed: threading.Event) -> None:
         sent = None

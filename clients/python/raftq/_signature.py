@@ -6,6 +6,7 @@ import inspect
 import itertools
 import json
 import typing
+from codecs import BOM_UTF8
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any
@@ -19,6 +20,8 @@ _Parameter = inspect.Parameter
 _POSITIONAL = (_Parameter.POSITIONAL_ONLY, _Parameter.POSITIONAL_OR_KEYWORD)
 _KEYWORD = (_Parameter.POSITIONAL_OR_KEYWORD, _Parameter.KEYWORD_ONLY)
 _VARIADIC = (_Parameter.VAR_POSITIONAL, _Parameter.VAR_KEYWORD)
+
+_parse_json = json.JSONDecoder().decode
 
 # Starts the payload of a job that runs only if a prerequisite has failed. Metadata would not do:
 # a worker that lacks the feature must postpone the job, as it does for an unknown parameter.
@@ -47,6 +50,7 @@ class Signature:
         kinds = {name: each.kind for name, each in self.parameters.items()}
         self._positional = [name for name, kind in kinds.items() if kind in _POSITIONAL]
         self._keywords = {name for name, kind in kinds.items() if kind in _KEYWORD}
+        self._takes_all_by_name = len(self._keywords) == len(self.parameters)
         self._extras = next((n for n, k in kinds.items() if k is _Parameter.VAR_KEYWORD), None)
         # The parameter that receives the result of a previous step.
         self.input = next(iter(self._positional), None)
@@ -68,6 +72,10 @@ class Signature:
         except (NameError, TypeError) as error:
             raise TypeError(f"cannot evaluate the type hints of {self._task}: {error}") from error
 
+    @cached_property
+    def _with_models(self) -> set[str]:
+        return {name for name in self.parameters if self._codecs[name].has_models}
+
     def _hint(self, name: str, hints: Map) -> Any:
         hint, parameter = hints.get(name, Any), self.parameters[name]
         if parameter.kind is _Parameter.VAR_POSITIONAL:
@@ -86,6 +94,8 @@ class Signature:
 
     def bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Map:
         """Returns the given arguments by name."""
+        if not kwargs and len(args) == len(self._positional) == len(self.parameters):
+            return dict(zip(self._positional, args))
         try:
             return self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
@@ -105,7 +115,7 @@ class Signature:
             data = {name: codecs[name].encode(value) for name, value in arguments.items()}
         except Mismatch as error:
             raise TypeError(f"invalid argument of {self._task}: {error}") from None
-        models = {name: item for name, item in data.items() if codecs[name].has_models}
+        models = self._with_models and {n: v for n, v in data.items() if n in self._with_models}
         unset = models and _unset.describe(models)
         return dumps(data), json.dumps(unset, separators=(",", ":")) if unset else None
 
@@ -113,7 +123,8 @@ class Signature:
         values = parse_arguments(payload)
         if unset:
             _unset.restore(values, json.loads(unset))
-        values = self._regroup(values)
+        if self._extras or not values.keys() <= self._keywords:
+            values = self._regroup(values)
         return {name: self._codecs[name].decode(value, is_strict) for name, value in values.items()}
 
     def _regroup(self, values: Map) -> Map:
@@ -143,7 +154,9 @@ class Signature:
 
     def to_call(self, arguments: Map, positional: int) -> tuple[Sequence[object], Map]:
         """Returns `args` and `kwargs`. The submit passed `positional` arguments by position."""
-        if len(self._keywords) == len(self.parameters):
+        if self._takes_all_by_name:
+            if not positional:
+                return (), arguments
             kwargs = dict(arguments)
             names = itertools.takewhile(arguments.__contains__, self._positional[:positional])
             return [kwargs.pop(name) for name in names], kwargs
@@ -153,7 +166,8 @@ class Signature:
         return bound.args, bound.kwargs
 
     def encode_result(self, value: object) -> bytes:
-        return dumps(None if self._ignores_result else self._codecs["return"].encode(value))
+        data = None if self._ignores_result else self._codecs["return"].encode(value)
+        return b"null" if data is None else dumps(data)
 
     def decode_result(self, value: object) -> Any:
         return self._codecs["return"].decode_known(value)
@@ -162,7 +176,7 @@ class Signature:
 def parse_arguments(payload: bytes) -> Map:
     """Returns the arguments by name, as JSON values."""
     try:
-        values = json.loads(payload.decode("utf-8-sig") or "{}")
+        values = _parse_json(payload.removeprefix(BOM_UTF8).decode() or "{}")
     except (ValueError, RecursionError) as error:
         raise Mismatch(f"not JSON: {error}").at("payload") from None
     if values is None:  # Node.js and Rust submit a job without arguments as `null`.

@@ -6,6 +6,7 @@ import logging
 import sys
 import time
 from collections.abc import Sequence
+from sys import modules
 from typing import TYPE_CHECKING, Any
 
 from ._attempt import (
@@ -35,7 +36,7 @@ from ._core import (
 from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._live_logs import LiveLogs
 from ._logs import FORMAT, JobLog, capturing
-from ._meta import RELAY_TASK, SHARED_QUEUE, owner_of, visible
+from ._meta import ORIGIN, RELAY_TASK, SHARED_QUEUE, owner_of, visible
 from ._neighbours import Neighbours, with_label
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
@@ -110,6 +111,7 @@ class TaskWorker:
                 log.warning("no task declares the queue %s; they use %s", queue, ", ".join(known))
         self._client = self._worker._client()
         self._neighbours = Neighbours(app, tags)
+        self._own_origin = f"python {app._identity.label} "
         self._loop = EventLoop()
         self._processes = ProcessPool(app, self._worker.resources)
 
@@ -134,6 +136,8 @@ class TaskWorker:
         job._log = job_log.contents
         live_logs.add(job, job_log)
         try:
+            if "sentry_sdk" not in modules:
+                return self._run_job(job, job_log)
             with attempt_scope():
                 return self._run_job(job, job_log)
         finally:
@@ -173,7 +177,7 @@ class TaskWorker:
             self._worker.requeue(job)
         if outcome.is_unstarted and (job.at_most_once or outcome.error is None):
             self._worker.return_unstarted(job, outcome.retry_after_ms or 0)
-        else:
+        elif outcome.retry_after_ms is not None:
             outcome = limit_delay(context, outcome, job.at_most_once)
         if len(outcome.result) > job.keep_output:
             outcome = Outcome(
@@ -183,7 +187,8 @@ class TaskWorker:
             )
         if outcome.error is not None:
             job_log.write(outcome.traceback or outcome.error + "\n")
-        conclude(self._app, context, outcome, error)
+        if outcome.error is not None or self._app._after_hooks:
+            conclude(self._app, context, outcome, error)
         if error is not None:
             release(error)
             del error  # The frames of its cause lead back to this one.
@@ -201,10 +206,11 @@ class TaskWorker:
     ) -> tuple[Outcome, BaseException | None]:
         if context.task == RELAY_TASK:
             return relay(context, lambda: self._inputs(job)), None
-        label, implementation = owner_of(job.meta)
-        if self._neighbours.should_leave(context.task, label, implementation):
-            error = f"the job belongs to another application ({label}): give each its own queue"
-            return declined(error, NEIGHBOUR_DELAY_MS), None
+        if ORIGIN in job.meta and not job.meta[ORIGIN].startswith(self._own_origin):
+            label, implementation = owner_of(job.meta)
+            if self._neighbours.should_leave(context.task, label, implementation):
+                error = f"the job belongs to another application ({label}): give each its own queue"
+                return declined(error, NEIGHBOUR_DELAY_MS), None
         task = find_task(self._app, context)
         if isinstance(task, Outcome):
             return task, None

@@ -7,7 +7,7 @@ import copy
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from ._core import Map
+from ._core import Map, new_job_id
 from ._graph import Graph
 from ._handles import JobHandle, JobList
 from ._hooks import Submission
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 R = TypeVar("R", covariant=True)
 S = TypeVar("S")
+
+_NO_HOOKS = contextlib.nullcontext()
 
 
 class Step(Generic[R]):
@@ -138,6 +140,12 @@ class _Request:
 
     def __init__(self, steps: Sequence[Step[Any]]) -> None:
         self._steps, self._app = steps, steps[-1]._task.app
+        step = steps[0]
+        if len(steps) == 1 and not (step._source or step._failure_handlers):
+            self._jobs = [{"job_id": new_job_id(), **step._job}]
+            self._ids: list[bytes] = [self._jobs[0]["job_id"]]
+            self._given_ids = set(self._ids if "job_id" in step._job else ())
+            return
         graph = Graph(self._app)
         self._ids = [graph.add(step) for step in steps]
         self._jobs, self._given_ids = list(graph.jobs.values()), graph.given_ids
@@ -151,8 +159,15 @@ class _Request:
         with self._hooked():
             return self._handles(await backend.asubmit(self._jobs, self._given_ids))
 
+    def _hooked(self) -> contextlib.AbstractContextManager[None]:
+        if self._app._submit_hooks:
+            return self._in_hooks()
+        for job in self._jobs:
+            job["meta"] = fitted(dict(job["meta"]))
+        return _NO_HOOKS
+
     @contextlib.contextmanager
-    def _hooked(self) -> Iterator[None]:
+    def _in_hooks(self) -> Iterator[None]:
         last, ids = self._steps[-1], [job["job_id"].hex() for job in self._jobs]
         submission = Submission(last._task.name, last._job["queue"], ids, {}, last._job["payload"])
         with self._app._submit_hooks.around(submission):

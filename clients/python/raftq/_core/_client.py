@@ -228,7 +228,7 @@ class Client:
         """
         body = submit_body(_id_or_new(job_id), queue, command, payload, options and checked_options(options))
         accepted = self.call(SUBMIT_JOB, body)["id"]
-        if "options" in body:
+        if "setup" in body.get("options", ()):
             self._needs.check(self, (body,))
         return accepted
 

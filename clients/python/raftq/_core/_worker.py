@@ -184,13 +184,13 @@ class Job:
         self.slots: int = sent.get("slots") or 1
         self.resources: Dict[str, Union[int, List[str]]] = sent.get("resources") or {}
         self._devices = [(name, device) for name, grant in self.resources.items() if isinstance(grant, list)
-                         for device in grant]  # the handler may change `resources`
+                         for device in grant] if self.resources else []  # the handler may change `resources`
         # The assignment does not count the delays, but they are the earlier attempts that used no retry.
         delays = self.attempt - 1 - (self.retries - self.retries_left)
         self._can_postpone = delays < RETRY_AFTERS_MAX and not self.at_most_once
         timeout_ms = sent.get("timeout_ms")
         self._worker, self._is_dropped = worker, False
-        self._timeout = float("inf") if timeout_ms is None else timeout_ms / 1000
+        self._timeout = math.inf if timeout_ms is None else timeout_ms / 1000
         self._times_out = clock() + self._timeout
         self._kill_after = (sent.get("setup") or {}).get("kill_after_ms", KILL_AFTER_MS) / 1000
         self._thread: Optional[threading.Thread] = None
@@ -495,6 +495,7 @@ class Worker:
         self._after = 0  # the highest fence that this incarnation has received
         self._assigned: collections.deque[Job] = collections.deque()  # until a thread takes them; bounded by the slots
         self._idle: List[_Wakeup] = []  # of the handler threads without a job
+        self._has_timeouts = False  # whether it has ever started a job with one
         self._is_waking = False  # whether a handler thread is on its way to `_assigned`
         self._has_reports = _Wakeup()
         self._running: Dict[int, Job] = {}  # by fence
@@ -863,7 +864,7 @@ class Worker:
     def _look(self, now: float) -> None:
         """First of all: a worker that was frozen must not begin or count anything before it looks at the clock."""
         self._hear()
-        if self._is_lost or now >= self._last_contact() + LEASE_SECONDS:
+        if self._is_lost or now >= self._contact + LEASE_SECONDS and now >= self._last_contact() + LEASE_SECONDS:
             self._is_lost = False
             if self._is_registered and not self._is_leaving and not self._fault:
                 trouble = (self._news or {}).get("trouble", "it was stopped, or too busy")
@@ -875,8 +876,9 @@ class Worker:
                 log.warning("worker %s is stopping job %s: %s", self.name, job.id.hex(), _expiry_reason(job))
             self._interrupt(expired, _expiry_reason)
         # A report releases the job's queue slot, key and dependents, so its handler first gets time to return.
-        for job in [job for job in self._running.values() if now >= job._times_out + job._kill_after]:
-            self._time_out(job)
+        if self._has_timeouts:
+            for job in [job for job in self._running.values() if now >= job._times_out + job._kill_after]:
+                self._time_out(job)
         if self._stopping or self._waiting:
             for job in [job for job in self._stopping.values() if now >= job._due]:
                 self._report_stop(job, job._log())
@@ -1072,7 +1074,7 @@ class Worker:
                 self._withdraw([earlier.fence])  # the new attempt shows that it has ended
             if self._stops or self._fault or len(self._stuck) >= self.slots:
                 patience = PAUSE_SOON  # the leader first has to hear that it takes no more
-            elif earlier or self._lacks_device(job):
+            elif earlier or job._devices and self._lacks_device(job):
                 patience = OVERLAP_SECONDS
             else:
                 return job
@@ -1082,8 +1084,6 @@ class Worker:
 
     def _lacks_device(self, job: Job) -> bool:
         """Whether handlers still have one of the job's devices. The cluster considers their attempts over."""
-        if not job._devices:
-            return False
         held = collections.Counter(device for each in (job, *self._active.values()) for device in each._devices)
         return any(held[name, device] > self.resources[name].count(device) for name, device in job._devices)
 
@@ -1092,13 +1092,13 @@ class Worker:
         job._started_at, job._thread = clock(), threading.current_thread()
         job._times_out, job._due = job._started_at + job._timeout, math.inf
         self._running[job.fence] = self._active[job.id] = job
-        if job._timeout < float("inf"):
+        if job._timeout < math.inf:
+            self._has_timeouts = True
             self._show_timeouts()
 
     def _work(self, job: Job) -> bool:
         """Runs the handler of a job. Returns whether its thread may run another: a handler that failed or was cut
         short may have left thread-local state behind, such as an open transaction."""
-        report = Report()
         next_step: Map = {}
         try:
             result = contextvars.Context().run(self._handlers[job.queue], job)
@@ -1146,7 +1146,7 @@ class Worker:
         """Has the end of an attempt reported; nothing if it was dropped before."""
         if self._running.pop(job.fence, None):
             self._reports.append(update)
-            if job._timeout < float("inf"):
+            if job._timeout < math.inf:
                 self._show_timeouts()
             self._has_reports.set()
 
@@ -1183,9 +1183,11 @@ class Worker:
             raise RaftqError(f"{len(results)} results for {len(part)} reports")
         with self._changed:
             del self._reports[:len(part)]  # the others only append
+            has_open = False
             for update, result in zip(part, results):
-                if is_open(result):
+                if "refused" in result and is_open(result):
                     self._reports.append(update)
+                    has_open = True
                 elif update["fence"] in self._confirming:
                     self._confirming.remove(update["fence"])
                 elif "refused" not in result:
@@ -1195,5 +1197,5 @@ class Worker:
                                 Refused.from_map(result["refused"]))
             if not self._is_registered:  # the registration waits for the reports
                 self._changed.notify_all()
-        if any(map(is_open, results)):
+        if has_open:
             time.sleep(random.uniform(0.5, 1.0) * PAUSE_SOON)
