@@ -64,8 +64,8 @@ class MemoryStore:
                 raise AttemptEnded
             check_totals(job.checkpoints, write)
             saved = {**write._asdict(), "attempt": self._attempt, "saved_ms": self._now_ms()}
-            job.checkpoints[write.name] = saved
             if write.is_progress:
+                job.checkpoints[write.name] = saved
                 job.failures = job.postponements = 0
 
 

@@ -289,7 +289,9 @@ class Cursor(Generic[T]):
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)
         with self._saving:
-            self._version += 1  # Raised first, because a save that fails may still be applied.
-            is_progress = data != self._data
+            # An unchanged value keeps its version, or later attempts would take it for progress.
+            if is_progress := data != self._data:
+                self._version += 1
+                self._data = None  # A save that fails may still be applied.
             self._ledger.write(Write("cursor", self._codec.name, data, is_progress, self._version))
             self._value, self._data = value, data

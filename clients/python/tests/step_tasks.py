@@ -255,6 +255,7 @@ def double(number: int) -> int:
 def deliver(path: Path, progresses: bool) -> None:
     job = raftq.current()
     note(path, job.attempt)
+    job.cursor("unchanged", 0).save(0)
     if progresses and job.attempt >= 3:
         job.step("once", int)
     raise raftq.RetryAfter("1ms", "502", counts=True)
