@@ -130,3 +130,18 @@ impl Readers {
         if has_payloads { &self.payloads } else { &self.lists }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn permits_and_bytes_are_released() {
+        let places = Places::new(1);
+        let taken = places.take();
+        assert!(taken.is_some() && places.take().is_none());
+        drop(taken);
+        assert!(places.take().is_some());
+        assert_eq!(places.taken(), 0);
+    }
+}
