@@ -35,6 +35,7 @@ from ._options import (
     milliseconds,
     positive_or_none,
 )
+from ._query_thread import query_thread
 from ._task import AsyncTask, BaseTask, Task
 from ._testing import MemoryQueue
 from ._worker import TaskWorker
@@ -81,6 +82,7 @@ class App:
     """
 
     _unknown_task_advice = ""
+    _has_query_threads = False
 
     def __init__(
         self,
@@ -294,7 +296,13 @@ class App:
         return {**defaults, **options, "meta": defaults.get("meta", {}) | options.get("meta", {})}
 
     def _load(self) -> None:
-        """Imports the tasks that the application's module does not import itself."""
+        """Prepares to run tasks. A subclass first imports those that its module does not."""
+        if "django.db" in sys.modules and not self._has_query_threads:
+            self._has_query_threads = True
+            # A test's tasks use the test's connections.
+            self._run_hooks.add(
+                lambda job: contextlib.nullcontext() if self._memory else query_thread()
+            )
 
     def _test_loop(self, borrowed: asyncio.AbstractEventLoop | None = None) -> EventLoop:
         """Returns what runs the async tasks of a test."""

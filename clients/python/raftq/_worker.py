@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import sys
 import time
 from collections.abc import Sequence
 from sys import modules
@@ -40,6 +39,7 @@ from ._meta import ORIGIN, RELAY_TASK, SHARED_QUEUE, owner_of, visible
 from ._neighbours import Neighbours, with_label
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
+from ._query_thread import close_connections
 from ._sentry import attempt_scope
 
 if TYPE_CHECKING:
@@ -86,9 +86,7 @@ class _Worker(Worker):
         try:
             super()._run_handlers()
         finally:
-            if database := sys.modules.get("django.db"):
-                if sys.modules["django.conf"].settings.configured:
-                    database.connections.close_all()
+            close_connections()
 
 
 class TaskWorker:

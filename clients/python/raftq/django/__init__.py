@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, TypeVar
 
@@ -19,7 +18,7 @@ import django
 from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
 from django.conf import settings
-from django.db import close_old_connections
+from django.db import close_old_connections, reset_queries
 from django.utils.module_loading import autodiscover_modules
 
 from .._app import App
@@ -74,6 +73,7 @@ class _DjangoApp(App):
         autodiscover_modules("tasks")
         for module in self._imports:
             importlib.import_module(module)
+        super()._load()
 
     def _queues(self) -> set[str]:
         return super()._queues() | self._backend_queues
@@ -96,23 +96,17 @@ def submit_on_commit(step: Step[Any] | Parallel[Any], using: str | None = None) 
     on_commit(step.submit, [step] if isinstance(step, Step) else step._steps, using)
 
 
-def _close_old_async_connections() -> None:
-    """Django runs the queries of all coroutines in one further thread."""
-    asyncio.run(sync_to_async(close_old_connections)())
-
-
 @app.around_run
 def _manage_connections(job: Context) -> Iterator[None]:
     if app._memory:  # The connections belong to the test.
         yield
         return
-    is_async = inspect.iscoroutinefunction(app.tasks[job.task].function)
-    close = _close_old_async_connections if is_async else close_old_connections
-    close()
+    reset_queries()
+    close_old_connections()
     try:
         yield
     finally:
-        close()
+        close_old_connections()
 
 
 @app.after_run
