@@ -304,6 +304,13 @@ class App:
                 lambda job: contextlib.nullcontext() if self._memory else query_thread()
             )
 
+    def _find(self, job: Context) -> BaseTask[..., Any] | None:
+        """Returns the task that runs a job."""
+        return self._tasks.get(job.task)
+
+    def _uses_processes(self) -> bool:
+        return any(task._in_process for task in self._tasks.values())
+
     def _test_loop(self, borrowed: asyncio.AbstractEventLoop | None = None) -> EventLoop:
         """Returns what runs the async tasks of a test."""
         return EventLoop(borrowed)
@@ -333,7 +340,7 @@ class App:
 
     def _modules(self) -> list[str]:
         """Returns the modules that a task process must import to have the tasks and hooks."""
-        tasks = [task.function.__module__ for task in self._tasks.values() if task._in_process]
+        tasks = [it.function.__module__ for it in list(self._tasks.values()) if it._in_process]
         hooks = [*self._run_hooks.modules, *self._process_hooks.modules]
         names = [*self._entry_modules, self._module, *hooks, *tasks]
         return [name for name in dict.fromkeys(names) if name != "__main__"]

@@ -82,7 +82,7 @@ def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
     advice = app._unknown_task_advice
-    return app.tasks.get(context.task) or declined(
+    return app._find(context) or declined(
         f"this worker does not know the task {context.task!r}{advice}{_WAITING}"
     )
 

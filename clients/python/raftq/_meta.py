@@ -25,6 +25,9 @@ POSITIONAL = "task_positional"
 # The unset fields of the arguments: see `_unset`.
 UNSET = "task_unset"
 
+# What `enqueue` of `django.tasks` records about a job: see `django._results.Enqueued`.
+DJANGO = "task_django"
+
 # The queue of every application that has not chosen one.
 SHARED_QUEUE = "tasks"
 
@@ -44,7 +47,7 @@ def is_checked(meta: Mapping[str, str]) -> bool:
 
 
 def visible(meta: Mapping[str, str]) -> dict[str, str]:
-    hidden = (POSITIONAL, UNSET, ORIGIN) if is_checked(meta) else (POSITIONAL, UNSET)
+    hidden = (POSITIONAL, UNSET, ORIGIN, DJANGO) if is_checked(meta) else (POSITIONAL, UNSET)
     return {name: value for name, value in meta.items() if name not in hidden}
 
 
@@ -57,7 +60,7 @@ def fitted(meta: dict[str, str]) -> dict[str, str]:
     for name in _EXPENDABLE:
         if not _fits(kept):
             kept.pop(name, None)
-    for name in (POSITIONAL, UNSET, ORIGIN):
+    for name in (POSITIONAL, UNSET, ORIGIN, DJANGO):
         if name in meta and _fits({**kept, name: meta[name]}):
             kept[name] = meta[name]
     for name in meta.keys() - kept.keys():

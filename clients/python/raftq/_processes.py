@@ -380,7 +380,7 @@ def _set_up(stack: contextlib.ExitStack, modules: list[str], log_level: int) -> 
     logging.basicConfig(level=log_level, format=FORMAT)
     log.disabled = False
     for app in list(apps):
-        if any(task._in_process for task in app.tasks.values()):
+        if app._uses_processes():
             stack.enter_context(app._process_hooks.around(app))
 
 
@@ -388,7 +388,8 @@ def _run_job(
     connection: Connection, cancelled: Notice, stopping: Notice, loop: EventLoop, request: Any
 ) -> Outcome:
     identity, context, previous, is_new = request
-    task = next((t for app in apps for t in app.tasks.values() if _identity(t) == identity), None)
+    candidates = filter(None, (app._find(context) for app in list(apps)))
+    task = next((each for each in candidates if _identity(each) == identity), None)
     if task is None:
         return Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
     context._store = link = Link(connection, is_new)

@@ -45,6 +45,9 @@ T = TypeVar("T")
 # Stops tasks that submit each other without end.
 ATTEMPTS_PER_RUN_MAX = 100_000
 
+# The cluster remembers this many earlier attempts of a job.
+PAST_MAX = 8
+
 
 @dataclass(frozen=True)
 class SubmittedJob:
@@ -240,7 +243,8 @@ class MemoryQueue:
             delay_ms = request.get("backoff_ms", BACKOFF_MS) << min(job.failures, 64)
             delay_ms = min(delay_ms, request.get("backoff_max_ms", BACKOFF_MAX_MS))
             job.failures += 1
-        job.state.update(status="pending", past=[{"error": outcome.error}])
+        ended = {"error": outcome.error, "started_ms": job.state["started_ms"]}
+        job.state.update(status="pending", past=[*job.state.get("past", ()), ended][-PAST_MAX:])
         job.state["attempt"] += 1
         self._schedule(job, self._now_ms + delay_ms)
 

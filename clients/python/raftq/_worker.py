@@ -92,7 +92,7 @@ class _Worker(Worker):
 class TaskWorker:
     def __init__(self, app: App, queues: Sequence[str] | None, **settings: Any) -> None:
         known = sorted(app._queues())
-        if not app.tasks:
+        if not known:
             raise ValueError("the application has no tasks: import the modules that define them")
         if isinstance(queues, str):
             raise TypeError(f"invalid queues {queues!r}: expected a list, not a string")

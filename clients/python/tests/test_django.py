@@ -1,7 +1,11 @@
 """`raftq.django` with PostgreSQL and a worker."""
 
+import contextlib
 import importlib
+import io
+import json
 import os
+import sys
 import unittest
 from datetime import timedelta
 from unittest import mock
@@ -15,6 +19,7 @@ require("django", "psycopg")
 import django  # noqa: E402
 from asgiref.sync import async_to_sync  # noqa: E402
 from django.db import connection, transaction  # noqa: E402
+from django.test import override_settings  # noqa: E402
 from django.utils import timezone  # noqa: E402
 
 if django.VERSION < (6,):
@@ -34,6 +39,9 @@ def select(sql: str) -> int:
         cursor.execute(sql)
         return cursor.fetchone()[0]
 
+from django_site.shop.tasks import keep_tenant
+app.task(keep_tenant)
+
 @app.around_run
 def close_connections(job):
     close_old_connections()
@@ -45,7 +53,7 @@ def close_connections(job):
 
 
 def setUpModule():
-    global cluster, shop, raftq_django
+    global cluster, shop, views, raftq_django, signals, exceptions
     cluster = Cluster(os.environ["RAFTQ"])
     unittest.addModuleCleanup(cluster.close)
     port = cluster.enter_context(postgres())
@@ -55,6 +63,9 @@ def setUpModule():
     django.setup()
     raftq_django = importlib.import_module("raftq.django")
     shop = importlib.import_module("django_site.shop.tasks")
+    views = importlib.import_module("django_site.shop.views")
+    signals = importlib.import_module(f"{shop.tasks.__name__}.signals")
+    exceptions = importlib.import_module(f"{shop.tasks.__name__}.exceptions")
     cluster.callback(shop.app.client.close)
     cluster.callback(connection.close)
 
@@ -68,8 +79,57 @@ def connections_of(role):
     return shop.query(f"SELECT count(*) FROM pg_stat_activity WHERE application_name = '{role}'")
 
 
+def invalid_task():
+    return getattr(exceptions, "InvalidTask", None) or exceptions.InvalidTaskError
+
+
+@contextlib.contextmanager
+def locked():
+    """Makes the tasks that need lock 1 wait."""
+    with transaction.atomic():
+        shop.query("SELECT pg_advisory_xact_lock(1)")
+        yield
+
+
+def submit_as_released(task, arguments, queue="tasks", **meta):
+    """Stores a job as the backend of release 0.3.0 did, and returns its id."""
+    meta = {"task": task.module_path, "task_origin": "python", **meta}
+    payload = json.dumps(arguments).encode()
+    return shop.app.client.submit(payload=payload, queue=queue, meta=meta).hex()
+
+
 class Connections(unittest.TestCase):
-    def test_a_thread_that_exits_closes_its_connection(self):
+    def check_tenants(self, task):
+        with locked():
+            jobs = [task.submit(tenant) for tenant in "ab"]
+            until(lambda: all(job.progress for job in jobs), "both jobs to set their tenants")
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["a", "b"])
+
+    def test_concurrent_coroutines_have_their_own_sessions(self):
+        for task in (shop.tenant_async, shop.tenant_in_own_loop):
+            with self.subTest(task.name):
+                self.check_tenants(task)
+
+    def test_a_slow_query_blocks_no_other_coroutine(self):
+        with locked():
+            slow = shop.select_async.submit("SELECT 1 FROM pg_advisory_xact_lock_shared(1)")
+            waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted"
+            until(lambda: shop.query(waiting), "the query to wait")
+            self.assertEqual(shop.select_async.submit("SELECT 2").result(DEADLINE_S), 2)
+        self.assertEqual(slow.result(DEADLINE_S), 1)
+
+    def test_an_async_attempt_closes_its_connection(self):
+        pid = shop.select_async.submit("SELECT pg_backend_pid()").result(DEADLINE_S)
+        sessions = f"SELECT count(*) FROM pg_stat_activity WHERE pid = {pid}"
+        until(lambda: not shop.query(sessions), "the connection to close")
+
+    def test_language_and_time_zone_end_with_the_attempt(self):
+        for task in (shop.localize_in_thread, shop.localize_async, shop.localize_in_process):
+            with self.subTest(task.name):
+                for _ in range(3):
+                    self.assertEqual(task.submit().result(DEADLINE_S), ["en-us", "America/Chicago"])
+
+    def test_a_plain_app_shares_and_leaks_no_connection(self):
         (cluster.folder / "released.py").write_text(RELEASED_SETUP)
         path = f"{cluster.folder}:{os.environ['PYTHONPATH']}"
         cluster.start_worker("released", "released", ROLE="released", PYTHONPATH=path)
@@ -77,6 +137,7 @@ class Connections(unittest.TestCase):
         for _ in range(5):  # A thread exits after a failure, and after a second without a job.
             self.assertRaises(raftq.JobFailed, select.submit("SELECT 1 / 0").result, DEADLINE_S)
         self.assertEqual(select.submit("SELECT 1").result(DEADLINE_S), 1)
+        self.check_tenants(shop.tenant_async.options(queue="released"))
         until(lambda: connections_of("released") == 0, "the connections to close")
 
     def test_every_kind_of_task_replaces_a_broken_connection(self):
@@ -183,12 +244,12 @@ class Backend(unittest.TestCase):
         self.assertIn("held_ms", shop.app.client.get(bytes.fromhex(result.id)))
         result.refresh()
         self.assertEqual((result.status, result.attempts), ("READY", 0))
-        error = importlib.import_module(f"{shop.tasks.__name__}.exceptions").TaskResultDoesNotExist
+        error = exceptions.TaskResultDoesNotExist
         for job_id in ("0" * 32, "no id", shop.select.submit("SELECT 1").id):
             self.assertRaises(error, shop.divide.get_result, job_id)
 
     def test_signals_follow_the_attempts(self):
-        signals, seen = importlib.import_module(f"{shop.tasks.__name__}.signals"), []
+        seen = []
 
         def receive(task_result, **_):
             seen.append(task_result.status)
@@ -200,3 +261,153 @@ class Backend(unittest.TestCase):
             shop.divide.enqueue(1, 0)
             jobs.run(check=False)
         self.assertEqual(seen, ["READY", "RUNNING", "RUNNING", "FAILED"])
+
+
+class AcceptedTasks(unittest.TestCase):
+    def test_the_worker_serves_the_queues_of_every_backend(self):
+        for queue, task in {
+            "monthly": shop.describe.using(backend="reports", queue_name="monthly"),
+            "routed": shop.describe.using(backend="routed", queue_name="default"),
+            "tasks": shop.describe.using(queue_name="default"),
+            "mail": shop.describe.using(backend="any"),
+        }.items():
+            with self.subTest(queue):
+                self.assertEqual(finished(task.enqueue()).return_value[0], queue)
+
+    def test_a_queue_without_a_worker_is_rejected(self):
+        task = shop.divide.using(backend="any", queue_name="unlisted")
+        self.assertRaisesRegex(invalid_task(), "unlisted.*QUEUES", task.enqueue, 1)
+
+    def test_a_task_of_another_kind_of_backend_runs(self):
+        self.assertEqual(finished(shop.foreign.using(backend="default").enqueue()).return_value, 7)
+
+    def test_a_task_of_any_module_runs(self):
+        self.assertEqual(finished(views.renamed.enqueue()).return_value, "first")
+
+    def test_a_task_that_a_worker_cannot_find_is_rejected(self):
+        self.assertRaisesRegex(invalid_task(), "two different tasks", views.namesake.enqueue)
+        local = shop.tasks.task(finished)
+        self.assertRaisesRegex(invalid_task(), "cannot import", local.enqueue, 1)
+
+    def test_a_forged_location_imports_nothing(self):
+        location = json.dumps({"location": "django_site.script:f:forged"})
+        meta = {"task": "django_site.script.f", "task_django": location}
+        job = shop.app.job(shop.app.client.submit(payload=b"{}", queue="tasks", meta=meta).hex())
+        self.addCleanup(job.cancel)
+        until(lambda: job.info().error, "the first attempt")
+        self.assertNotIn("the script has run", cluster.log("worker"))
+
+    def test_a_management_command_sees_the_tasks(self):
+        code = "import django; django.setup(); from raftq.django import app; print(*app.tasks)"
+        self.assertIn("select_async", cluster.run(sys.executable, "-c", code).split())
+
+    def test_options_of_the_worker_follow_the_backend(self):
+        own, child = (views.process_id.using(backend=name) for name in ("default", "process"))
+        pids = [finished(task.enqueue()).return_value for task in (own, child, own)]
+        self.assertEqual([pid == pids[0] for pid in pids], [True, False, True])
+        result = finished(shop.divide.using(backend="picky").enqueue(1, 0))
+        self.assertEqual((result.status, result.attempts), ("FAILED", 1))
+
+    def test_check_reports_invalid_settings(self):
+        for backend in shop.tasks.task_backends.all():
+            self.assertEqual(list(backend.check()), [])
+        for message, params in {
+            "did you mean 'retries'": {"OPTIONS": {"retrys": 1}},
+            "invalid retry_on": {"OPTIONS": {"retry_on": "KeyError"}},
+            "needs the option unique": {"OPTIONS": {"unique_for": "1h"}},
+            "invalid queue": {"QUEUES": ["two words"]},
+        }.items():
+            tasks = {"default": {"BACKEND": "raftq.django.backend.RaftqBackend", **params}}
+            with self.subTest(message), override_settings(TASKS=tasks):
+                (error,) = shop.tasks.task_backends["default"].check()
+                self.assertIn(message, error.msg)
+
+
+class Results(unittest.TestCase):
+    def test_keys_become_strings(self):
+        result = finished(shop.by_key.enqueue({1: (2,)}))
+        self.assertEqual((result.args, result.return_value), ([{"1": [2]}], {"2025": {"1": [2]}}))
+        self.assertRaisesRegex(ValueError, "two keys", shop.by_key.enqueue, {1: 1, "1": 2})
+
+    def test_the_task_and_every_reader_see_what_was_enqueued(self):
+        past = timezone.now() - timedelta(hours=1)
+        task = shop.describe.using(
+            backend="reports", queue_name="monthly", priority=37, run_after=past
+        )
+        for args, kwargs in [((), {"a": 5}), ((5,), {"b": 6, "c": 7}), ((5, 6, 7), {}), ((), {})]:
+            with self.subTest(args=args, kwargs=kwargs):
+                result = task.enqueue(*args, **kwargs)
+                enqueued = shop.summary(result)
+                self.assertEqual(enqueued[-2:], [list(args), kwargs])
+                read = finished(shop.describe.get_result(result.id))
+                self.assertEqual((read.task, read.backend), (task, "reports"))
+                self.assertEqual(shop.summary(read), enqueued)
+                self.assertEqual(read.return_value[2:], enqueued)
+
+    def test_a_success_keeps_its_first_start_and_its_errors(self):
+        result = finished(shop.succeed_at_last.enqueue())
+        self.assertEqual((result.attempts, result.return_value), (3, ["builtins.KeyError"]))
+        self.assertEqual([error.traceback for error in result.errors], ["KeyError: 'second'\n"])
+        first = shop.app.client.get(bytes.fromhex(result.id))["past"][0]["started_ms"]
+        self.assertAlmostEqual(result.started_at.timestamp() * 1000, first, delta=1)
+        self.assertLess(result.started_at, result.last_attempted_at)
+
+    def test_an_attempt_that_never_ran_does_not_count(self):
+        job_id = submit_as_released(shop.divide, {"a": 1, "of_a_later_version": 2})
+        job = shop.app.job(job_id)
+        until(lambda: job.info().error, "the worker to postpone the job")
+        result = shop.divide.get_result(job_id)
+        self.assertEqual((result.attempts, result.started_at, result.errors), (0, None, []))
+        job.cancel()
+
+    def test_an_error_has_only_its_traceback(self):
+        error = finished(shop.misbehave.enqueue("chain")).errors[-1]
+        self.assertIs(error.exception_class, ValueError)
+        self.assertRegex(error.traceback, r"(?s)\ATraceback .*KeyError.*of another host\n\Z")
+        self.assertEqual(error.traceback.count("KeyError: 'chain'"), 1)
+
+    def test_the_signal_and_the_result_agree(self):
+        seen = []
+
+        def receive(task_result, **_):
+            seen.append((task_result.status, task_result.errors[-1].exception_class))
+
+        signals.task_finished.connect(receive)
+        self.addCleanup(signals.task_finished.disconnect, receive)
+        kinds = {"exit": SystemExit, "keys": ValueError}
+        for how in ("exit", "keys", "final", "nan", "large"):
+            with self.subTest(how), shop.app.testing() as jobs, self.assertLogs():
+                seen.clear()
+                result = shop.misbehave.enqueue(how)
+                with contextlib.redirect_stdout(io.StringIO()):
+                    jobs.run(check=False)
+                result.refresh()
+                self.assertEqual(seen, [("FAILED", kinds.get(how, raftq.Final))])
+                self.assertEqual(seen, [(result.status, result.errors[-1].exception_class)])
+
+    def test_a_failing_receiver_does_not_change_the_outcome(self):
+        def receive(**_):
+            raise KeyError
+
+        signals.task_finished.connect(receive)
+        self.addCleanup(signals.task_finished.disconnect, receive)
+        with shop.app.testing() as jobs, self.assertLogs("django.dispatch", "ERROR"):
+            result = shop.divide.enqueue(4)
+            jobs.run()
+            self.assertEqual(finished(result).return_value, [4, 1])
+
+    def test_a_job_of_release_0_3_0_runs_and_reads_back(self):
+        job_id = submit_as_released(shop.describe, {"a": 5, "b": 6}, "monthly", task_positional="1")
+        result = finished(shop.describe.get_result(job_id))
+        self.assertEqual((result.args, result.kwargs), ([5], {"b": 6}))
+        self.assertEqual(result.task.queue_name, "monthly")
+        self.assertEqual(result.return_value, ["monthly", 1, *shop.summary(result)])
+
+    def test_the_backport_gets_its_own_classes(self):
+        require("django_tasks")
+        backport = importlib.import_module("django_tasks")
+        backend = backport.task_backends["default"]
+        self.assertIs(backend.task_class, backport.base.Task)
+        self.assertRaises(backport.exceptions.TaskResultDoesNotExist, backend.get_result, "0" * 32)
+        declare = backport.task(queue_name="unlisted")
+        self.assertRaises(backport.exceptions.InvalidTaskError, declare, connections_of)

@@ -10,8 +10,9 @@ a backend for `django.tasks`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import importlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
 import django
@@ -19,13 +20,14 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
 from django.conf import settings
 from django.db import close_old_connections, reset_queries
-from django.utils.module_loading import autodiscover_modules
+from django.utils.module_loading import autodiscover_modules, import_string
 
 from .._app import App
 from .._context import Context
 from .._event_loop import EventLoop
 from .._hooks import AttemptOutcome
 from .._meta import Identity
+from .._task import BaseTask
 from .._workflow import Parallel, Step
 from ._commit import on_commit
 
@@ -59,24 +61,64 @@ class _DjangoApp(App):
         if isinstance(imports, str):
             raise TypeError(f"invalid imports {imports!r}: expected a list, not a string")
         self._imports, self._is_loaded = imports, False
-        self._backend_queues: set[str] = set()
         project = (getattr(settings, "SETTINGS_MODULE", None) or "django").partition(".")[0]
         self._identity = Identity(options.get("name"), project)
         self.name = options.get("name") or project
 
+    @property
+    def tasks(self) -> Mapping[str, BaseTask[..., Any]]:
+        """The tasks by name. Once Django is set up, this imports the modules that define them."""
+        if not self._is_loaded and apps.ready:
+            self._load()
+        return self._tasks
+
     def _load(self) -> None:
         if self._is_loaded:
             return
-        self._is_loaded = True
         if not apps.ready:
             django.setup()
         autodiscover_modules("tasks")
         for module in self._imports:
             importlib.import_module(module)
         super()._load()
+        self._is_loaded = True  # Only now, so that another thread also waits for the imports.
+
+    def _imports_at_start(self, module: str) -> bool:
+        """Whether every worker imports a module, or the package of tasks that contains it."""
+        packages = tuple(f"{each.name}.tasks." for each in apps.get_app_configs())
+        return module in self._imports or f"{module}.".startswith(packages)
+
+    def _task_backends(self) -> dict[str, Any]:
+        """Returns the backends of `django.tasks` that submit to this application, by alias."""
+        backends = {}
+        for alias, params in getattr(settings, "TASKS", {}).items():
+            with contextlib.suppress(ImportError):  # Django reports it where the backend is used.
+                kind = import_string(params.get("BACKEND", ""))
+                if hasattr(kind, "_task_for"):
+                    backends[alias] = kind(alias=alias, params=params)
+        return backends
+
+    def _listed_queues(self) -> set[str]:
+        return {queue for each in self._task_backends().values() for queue in each._listed_queues()}
 
     def _queues(self) -> set[str]:
-        return super()._queues() | self._backend_queues
+        return super()._queues() | self._listed_queues()
+
+    def _serves(self, queue: str) -> bool:
+        """Whether a worker serves a queue by default. It may import less than this process has."""
+        return queue in self._listed_queues() or any(
+            task.queue == queue and self._imports_at_start(task.function.__module__)
+            for task in list(self.tasks.values())
+        )
+
+    def _find(self, job: Context) -> BaseTask[..., Any] | None:
+        backends = self._task_backends()
+        any_backend = next(iter(backends.values()), None)
+        return any_backend and any_backend._task_for(job, backends) or super()._find(job)
+
+    def _uses_processes(self) -> bool:
+        options = (backend._worker_options for backend in self._task_backends().values())
+        return super()._uses_processes() or any(each.get("process") for each in options)
 
     def _test_loop(self, borrowed: asyncio.AbstractEventLoop | None = None) -> EventLoop:
         return _TestLoop(borrowed)

@@ -1,6 +1,11 @@
 """The Django project of test_django.py."""
 
+# mypy: disable-error-code="import-untyped"
+
 import os
+from typing import Any
+
+import django
 
 SECRET_KEY = "test"
 USE_TZ = True
@@ -16,12 +21,21 @@ DATABASES = {
         "OPTIONS": {"application_name": os.environ.get("ROLE", "test")},
     }
 }
-TASKS = {
+BACKEND = "raftq.django.backend.RaftqBackend"
+PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
+TASKS: dict[str, Any] = {
     "default": {
-        "BACKEND": "raftq.django.backend.RaftqBackend",
+        "BACKEND": BACKEND,
         "QUEUES": ["default", "mail"],
         "OPTIONS": {"retries": 1, "backoff": 0},
     },
-    "brief": {"BACKEND": "raftq.django.backend.RaftqBackend", "OPTIONS": {"timeout": "200ms"}},
+    "brief": {"BACKEND": BACKEND, "OPTIONS": {"timeout": "200ms"}},
+    # No task is declared with the following backends of raftq.
+    "reports": {"BACKEND": BACKEND, "QUEUES": ["default", "monthly"]},
+    "any": {"BACKEND": BACKEND, "QUEUES": []},
+    "routed": {"BACKEND": BACKEND, "OPTIONS": {"queue": "routed"}},
+    "process": {"BACKEND": BACKEND, "OPTIONS": {"process": True}},
+    "picky": {"BACKEND": BACKEND, "OPTIONS": {"retries": 3, "backoff": 0, "retry_on": KeyError}},
+    "immediate": {"BACKEND": f"{PACKAGE}.backends.immediate.ImmediateBackend"},
 }
 RAFTQ = {"defaults": {"timeout": "10m"}}

@@ -2,6 +2,7 @@
 
 # mypy: disable-error-code="import-untyped, untyped-decorator"
 
+import asyncio
 import gc
 import importlib
 import os
@@ -11,7 +12,8 @@ from typing import Any
 import django
 from asgiref.sync import sync_to_async
 from django.db import connection
-from raftq import current
+from django.utils import timezone, translation
+from raftq import Final, RetryAfter, current
 from raftq.django import app
 
 tasks = importlib.import_module("django.tasks" if django.VERSION >= (6,) else "django_tasks")
@@ -73,3 +75,82 @@ async def resume_async() -> list[int]:
 def overrun() -> None:
     while not current().cancelled():
         time.sleep(0.01)
+
+
+async def keep_tenant(tenant: str) -> str:
+    """Sets a variable of the session, and reads it once the test has released lock 1."""
+    await sync_to_async(query)(f"SELECT set_config('shop.tenant', '{tenant}', false)")
+    current().progress(50)
+    while not await sync_to_async(query)("SELECT pg_try_advisory_xact_lock_shared(1)"):
+        await asyncio.sleep(0.02)
+    return str(await sync_to_async(query)("SELECT current_setting('shop.tenant')"))
+
+
+tenant_async = app.task(keep_tenant)
+
+
+@app.task
+def tenant_in_own_loop(tenant: str) -> str:
+    return asyncio.run(keep_tenant(tenant))
+
+
+def localize() -> list[Any]:
+    """Returns the state that the attempt has found, and changes it."""
+    found = [translation.get_language(), timezone.get_current_timezone_name()]
+    translation.activate("de")
+    timezone.activate("Asia/Tokyo")
+    return found
+
+
+localize_in_thread = app.task(localize)
+localize_in_process = app.task(localize, name="localize_in_process", process=True)
+
+
+@app.task
+async def localize_async() -> list[Any]:
+    return list(await sync_to_async(localize)())
+
+
+@tasks.task(backend="immediate")
+def foreign() -> int:
+    return 7
+
+
+@tasks.task
+def by_key(values: Any) -> Any:
+    return {2025: values}
+
+
+@tasks.task(takes_context=True, queue_name="mail")
+def describe(context: Any, a: int = 1, b: int = 2, *rest: int, **extras: int) -> list[Any]:
+    return [current().queue, context.attempt, *summary(context.task_result)]
+
+
+def summary(result: Any) -> list[Any]:
+    task = result.task
+    options = [task.backend, task.queue_name, task.priority, str(task.run_after)]
+    return [*options, str(result.enqueued_at), result.args, result.kwargs]
+
+
+@tasks.task(takes_context=True)
+def succeed_at_last(context: Any) -> list[str]:
+    if context.attempt == 1:
+        raise RetryAfter(0)
+    if context.attempt == 2:
+        raise KeyError("second")
+    return [error.exception_class_path for error in context.task_result.errors]
+
+
+@tasks.task
+def misbehave(how: str) -> Any:
+    print("a line of the log")
+    if how == "exit":
+        raise SystemExit(3)
+    if how == "final":
+        raise Final("no such order")
+    if how == "chain":
+        try:
+            raise KeyError(how)
+        except KeyError as error:
+            raise ValueError("Traceback (most recent call last):\nof another host") from error
+    return {"nan": float("nan"), "large": "x" * 2**20, "keys": {1: 1, "1": 2}}[how]

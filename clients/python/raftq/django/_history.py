@@ -1,0 +1,91 @@
+"""Reads a job's attempts, and their exceptions, from what the cluster keeps."""
+
+from __future__ import annotations
+
+import builtins
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from .._core import Map
+
+# The errors of attempts that a worker returned without calling the task.
+_DECLINED = re.compile(
+    r"this worker does not know the task |the job belongs to another application "
+    r"|.*: waiting for another version$"
+)
+_POSTPONED = re.compile(r"retry after [\d.e+-]+ s")
+
+# The start of a traceback, unless it belongs to a member of an exception group.
+_HEADER = re.compile(
+    r"(?:  \+ Exception Group |(?<!\| )(?<!Group ))Traceback \(most recent call last\):\n"
+)
+_OWN_FRAME = re.compile(r'[ |]*File "[^"\n]*raftq[/\\]django[/\\]')
+_LINKS = (
+    "\nThe above exception was the direct cause of the following exception:\n\n",
+    "\nDuring handling of the above exception, another exception occurred:\n\n",
+)
+
+
+class Attempt(NamedTuple):
+    has_run: bool = True
+    worker: str = ""
+    started_ms: int | None = None
+    error: str | None = None
+    """None unless the attempt has failed. A delay is not a failure."""
+    log: str = ""
+
+
+def attempts_of(job: Map) -> list[Attempt]:
+    """Returns all attempts of a job, oldest first."""
+    past, log = job.get("past") or [], job["stderr"].decode(errors="replace")
+    attempts = earlier_attempts(past, job["attempt"] - 1)
+    if job["status"] == "pending":  # Its output is that of the last attempt.
+        return [*attempts[:-1], *(last._replace(log=log) for last in attempts[-1:])]
+    error = job.get("error") if job["status"] in ("failed", "cancelled") else None
+    # A requeued job keeps the fence and the start of its last assignment.
+    is_stale = any(each.get("fence", 0) == job.get("fence") for each in past)
+    started_ms = job.get("started_ms")
+    has_run = started_ms is not None and not is_stale and not _DECLINED.match(error or "")
+    return [*attempts, Attempt(has_run, job.get("worker") or "", started_ms, error, log)]
+
+
+def earlier_attempts(past: Sequence[Map], count: int) -> list[Attempt]:
+    """Returns the first `count` attempts. The cluster keeps only the latest, so the others are
+    taken to have run if the oldest one that it keeps has."""
+    kept = []
+    for each in past:
+        error = each["error"]
+        if error != "given back":  # That does not count as an attempt.
+            has_run = each.get("fence") != 0 and not _DECLINED.match(error)
+            error = error if has_run and not _POSTPONED.match(error) else None
+            kept.append(Attempt(has_run, each.get("worker") or "", each.get("started_ms"), error))
+    forgotten = Attempt(has_run=not kept or kept[0].has_run)
+    return [forgotten] * (count - len(kept)) + kept[:count]
+
+
+def describe_error(error: str, log: str) -> tuple[str, str]:
+    """Returns the path of an attempt's exception, and its traceback. A failure without an
+    exception, such as a timeout, is a JobFailed with the whole log."""
+    traceback, path = _last_traceback(log), re.split("[:;]", error)[0]
+    if isinstance(getattr(builtins, path, None), type):
+        path = f"builtins.{path}"
+    if f"Final: {error}\n" in traceback:  # Its error is the message alone.
+        path = "raftq.Final"
+    if not re.fullmatch(r"\w+(\.\w+)+", path):
+        return "raftq.JobFailed", log or error
+    return path, traceback or f"{error}\n"
+
+
+def _last_traceback(log: str) -> str:
+    """Returns the traceback with which the worker has ended a log, including its causes."""
+    headers = list(_HEADER.finditer(log))
+    # An exception's message may quote another traceback.
+    own = [header for header in headers if _OWN_FRAME.match(log, header.end())] or headers
+    if not own:
+        return ""
+    start = own[-1].start()
+    for header in reversed(headers):
+        if header.start() < start and log.endswith(_LINKS, 0, start):
+            start = header.start()
+    return log[start:]
