@@ -301,7 +301,7 @@ class App:
             self._has_query_threads = True
             # A test's tasks use the test's connections.
             self._run_hooks.add(
-                lambda job: contextlib.nullcontext() if self._memory else query_thread()
+                lambda job: contextlib.nullcontext() if self._memory else query_thread(job)
             )
 
     def _find(self, job: Context) -> BaseTask[..., Any] | None:

@@ -9,10 +9,13 @@ import contextlib
 import importlib
 import sys
 from collections.abc import Iterator
+from concurrent import futures
+
+from ._context import Context
 
 
 @contextlib.contextmanager
-def query_thread() -> Iterator[None]:
+def query_thread(job: Context) -> Iterator[None]:
     """Does what `async with ThreadSensitiveContext()` does for an ASGI request. Entered outside the
     coroutine, it also covers a task that calls `asyncio.run`. The thread starts at first use."""
     sync = importlib.import_module("asgiref.sync")
@@ -23,9 +26,12 @@ def query_thread() -> Iterator[None]:
     finally:
         sync.SyncToAsync.thread_sensitive_context.reset(token)
         if executor := sync.SyncToAsync.context_to_thread_executor.pop(scope, None):
-            # This also waits for a query that outlives its cancelled coroutine.
-            with executor:
-                executor.submit(close_connections).result()
+            closed = executor.submit(close_connections)
+            executor.shutdown(wait=False)
+            # A query can outlive its coroutine. A cancelled attempt keeps its slot meanwhile, like
+            # a thread task, so that the slots bound the number of connections.
+            patience = 0 if job._steps_left_running else job._kill_after
+            futures.wait([closed], None if job._is_cancelled() else patience)
 
 
 def close_connections() -> None:

@@ -360,6 +360,21 @@ class Results(unittest.TestCase):
         self.assertEqual((result.attempts, result.started_at, result.errors), (0, None, []))
         job.cancel()
 
+    def test_a_deploy_is_neither_an_attempt_nor_an_error(self):
+        def start(role):
+            return cluster.start_worker(role, "raftq.django", "--tag", "tagged", ROLE=role)
+
+        old, result = start("deployed"), shop.long_running.using(backend="tagged").enqueue()
+        until(shop.app.job(result.id).checkpoints, "the first step")
+        result.refresh()
+        started_at = result.started_at
+        old.stop()
+        self.assertNotIn("state=FAILED", old.log())
+        self.addCleanup(start("next").stop)
+        finished(result)
+        self.assertEqual((result.status, result.attempts, result.errors), ("SUCCESSFUL", 1, []))
+        self.assertEqual(result.started_at, started_at)
+
     def test_an_error_has_only_its_traceback(self):
         error = finished(shop.misbehave.enqueue("chain")).errors[-1]
         self.assertIs(error.exception_class, ValueError)

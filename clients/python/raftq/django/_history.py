@@ -12,8 +12,9 @@ from .._core import Map
 # The errors of attempts that a worker returned without calling the task.
 _DECLINED = re.compile(
     r"this worker does not know the task |the job belongs to another application "
-    r"|.*: waiting for another version$"
+    r"|cannot start a process for the task: |.*: waiting for another version$"
 )
+_INTERRUPTED = "its worker was stopped"
 _POSTPONED = re.compile(r"retry after [\d.e+-]+ s")
 
 # The start of a traceback, unless it belongs to a member of an exception group.
@@ -28,7 +29,8 @@ _LINKS = (
 
 
 class Attempt(NamedTuple):
-    has_run: bool = True
+    counts: bool = True
+    """False if the task was not called, or was interrupted by a stop of its worker."""
     worker: str = ""
     started_ms: int | None = None
     error: str | None = None
@@ -47,21 +49,28 @@ def attempts_of(job: Map) -> list[Attempt]:
     is_stale = any(each.get("fence", 0) == job.get("fence") for each in past)
     started_ms = job.get("started_ms")
     has_run = started_ms is not None and not is_stale and not _DECLINED.match(error or "")
-    return [*attempts, Attempt(has_run, job.get("worker") or "", started_ms, error, log)]
+    last = Attempt(has_run, job.get("worker") or "", started_ms if has_run else None, error, log)
+    return [*attempts, last]
 
 
 def earlier_attempts(past: Sequence[Map], count: int) -> list[Attempt]:
-    """Returns the first `count` attempts. The cluster keeps only the latest, so the others are
-    taken to have run if the oldest one that it keeps has."""
-    kept = []
+    """Returns the `count` attempts that have ended, and the interrupted runs among them. The
+    cluster keeps only the latest. The others count if the oldest of those does."""
+    attempts, ended = [], []
     for each in past:
-        error = each["error"]
-        if error != "given back":  # That does not count as an attempt.
-            has_run = each.get("fence") != 0 and not _DECLINED.match(error)
-            error = error if has_run and not _POSTPONED.match(error) else None
-            kept.append(Attempt(has_run, each.get("worker") or "", each.get("started_ms"), error))
-    forgotten = Attempt(has_run=not kept or kept[0].has_run)
-    return [forgotten] * (count - len(kept)) + kept[:count]
+        error, started_ms = each["error"], each.get("started_ms")
+        if error.startswith("given back"):  # The attempt continues later.
+            if error.endswith(_INTERRUPTED):
+                attempts.append(Attempt(counts=False, started_ms=started_ms))
+            continue
+        if each.get("fence") == 0 or _DECLINED.match(error):
+            attempts.append(Attempt(counts=False))
+        else:
+            failure = None if _POSTPONED.match(error) else error
+            attempts.append(Attempt(True, each.get("worker") or "", started_ms, failure))
+        ended.append(attempts[-1])
+    forgotten = Attempt(counts=not ended or ended[0].counts)
+    return [forgotten] * (count - len(ended)) + attempts
 
 
 def describe_error(error: str, log: str) -> tuple[str, str]:

@@ -119,15 +119,14 @@ def _call(signature: Signature, arguments: Mapping[str, Any], count: int) -> tup
 
 
 def add_attempts(result: Any, attempts: Sequence[Attempt]) -> None:
-    ran = [attempt for attempt in attempts if attempt.has_run]
-    starts = [attempt.started_ms for attempt in ran if attempt.started_ms is not None]
+    starts = [attempt.started_ms for attempt in attempts if attempt.started_ms is not None]
     kind = api_of(result.task).base.TaskError
     errors = [describe_error(each.error, each.log) for each in attempts if each.error is not None]
     update(
         result,
         started_at=time_of(starts[0], result.enqueued_at) if starts else None,
         last_attempted_at=time_of(starts[-1], result.enqueued_at) if starts else None,
-        worker_ids=[attempt.worker for attempt in ran],
+        worker_ids=[attempt.worker for attempt in attempts if attempt.counts],
         errors=[kind(exception_class_path=path, traceback=text) for path, text in errors],
     )
 

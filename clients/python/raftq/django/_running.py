@@ -95,14 +95,14 @@ class _Run:
 
     def succeed(self, value: object) -> bool:
         """Records a success and returns True, unless the attempt has timed out or was cancelled."""
-        if self._job.cancelled():
+        if self._is_over():
             return False
         update(self._result, status="SUCCESSFUL", finished_at=timezone.now(), _return_value=value)
         return True
 
     def fail(self, error: BaseException) -> bool:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
-        if self._job.cancelled() or not _is_last(self._job, failure(error, self._task._is_final)):
+        if self._is_over() or not _is_last(self._job, failure(error, self._task._is_final)):
             return False
         kind = type(error)
         text = "".join(traceback.format_exception(kind, error, error.__traceback__))
@@ -112,6 +112,10 @@ class _Run:
         )
         update(self._result, status="FAILED", finished_at=timezone.now())
         return True
+
+    def _is_over(self) -> bool:
+        """Unlike `cancelled()`, this lets the steps that are still running be saved."""
+        return self._job._is_cancelled() or self._job._has_yielded
 
     def send_finished(self) -> None:
         """Django logs a receiver's exception, which must not change the announced outcome."""

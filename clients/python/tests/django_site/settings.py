@@ -34,6 +34,7 @@ TASKS: dict[str, Any] = {
     "reports": {"BACKEND": BACKEND, "QUEUES": ["default", "monthly"]},
     "any": {"BACKEND": BACKEND, "QUEUES": []},
     "routed": {"BACKEND": BACKEND, "OPTIONS": {"queue": "routed"}},
+    "tagged": {"BACKEND": BACKEND, "OPTIONS": {"tags": ["tagged"]}},
     "process": {"BACKEND": BACKEND, "OPTIONS": {"process": True}},
     "picky": {"BACKEND": BACKEND, "OPTIONS": {"retries": 3, "backoff": 0, "retry_on": KeyError}},
     "immediate": {"BACKEND": f"{PACKAGE}.backends.immediate.ImmediateBackend"},

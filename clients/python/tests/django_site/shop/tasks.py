@@ -142,6 +142,14 @@ def succeed_at_last(context: Any) -> list[str]:
 
 
 @tasks.task
+def long_running() -> None:
+    """Takes steps for as long as the worker `deployed` runs it."""
+    job = current()
+    for number in range(1000 if os.environ["ROLE"] == "deployed" else 0):
+        job.step(str(number), time.sleep, 0.05)
+
+
+@tasks.task
 def misbehave(how: str) -> Any:
     print("a line of the log")
     if how == "exit":
