@@ -389,8 +389,8 @@ class Results(unittest.TestCase):
 
         signals.task_finished.connect(receive)
         self.addCleanup(signals.task_finished.disconnect, receive)
-        kinds = {"exit": SystemExit, "keys": ValueError}
-        for how in ("exit", "keys", "final", "nan", "large"):
+        kinds = {"exit": SystemExit, "keys": ValueError, "delay": raftq.RetryAfter}
+        for how in ("exit", "keys", "delay", "final", "nan", "large"):
             with self.subTest(how), shop.app.testing() as jobs, self.assertLogs():
                 seen.clear()
                 result = shop.misbehave.enqueue(how)

@@ -81,6 +81,8 @@ def describe_error(error: str, log: str) -> tuple[str, str]:
         path = f"builtins.{path}"
     if f"Final: {error}\n" in traceback:  # Its error is the message alone.
         path = "raftq.Final"
+    if _POSTPONED.match(error):  # The job could not have the delay.
+        path = "raftq.RetryAfter"
     if not re.fullmatch(r"\w+(\.\w+)+", path):
         return "raftq.JobFailed", log or error
     return path, traceback or f"{error}\n"

@@ -15,7 +15,7 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from .._attempt import _encode_result, _is_last, failure
+from .._attempt import _encode_result, _has_retry, _is_last, failure
 from .._backend import request_limit
 from .._context import current
 from .._core import Map, RaftqError
@@ -102,7 +102,8 @@ class _Run:
 
     def fail(self, error: BaseException) -> bool:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
-        if self._is_over() or not _is_last(self._job, failure(error, self._task._is_final)):
+        outcome = failure(error, self._task._is_final, _has_retry(self._job))
+        if self._is_over() or not _is_last(self._job, outcome):
             return False
         kind = type(error)
         text = "".join(traceback.format_exception(kind, error, error.__traceback__))

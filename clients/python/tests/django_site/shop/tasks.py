@@ -156,6 +156,8 @@ def misbehave(how: str) -> Any:
         raise SystemExit(3)
     if how == "final":
         raise Final("no such order")
+    if how == "delay":
+        raise RetryAfter(0, counts=True)
     if how == "chain":
         try:
             raise KeyError(how)
