@@ -139,6 +139,14 @@ pub(crate) mod jobs {
     pub use crate::jobs::token_format as secret;
 }
 
+pub(crate) mod jobs_queue_rules {
+    /// Formats a duration in the largest unit that represents it exactly.
+    #[must_use]
+    pub fn in_words(ms: u64) -> String {
+        crate::jobs::duration::in_words(ms)
+    }
+}
+
 #[cfg(feature = "server")]
 pub(crate) mod net {
     pub use crate::net::auth::peer_user;

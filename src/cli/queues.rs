@@ -21,8 +21,9 @@ use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
 use crate::format::number::Number;
 use crate::format::values;
+use crate::jobs::duration::in_words;
 use crate::jobs::limits::LimitsChange;
-use crate::jobs::queue_rules::{QueueChange, Rate, Retain, in_words};
+use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::types::QueueName;
 use crate::wire::message::{QueueChanged, QueueView};
 

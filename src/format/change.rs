@@ -5,8 +5,9 @@ use serde::Serialize;
 
 use crate::format::number::Number;
 use crate::jobs::change::{Event, What};
+use crate::jobs::duration::in_words;
 use crate::jobs::intake::Intake;
-use crate::jobs::queue_rules::{QueueChange, in_words};
+use crate::jobs::queue_rules::QueueChange;
 use crate::types::{Millis, QueueName, WorkerId};
 
 /// A change, as `watch` prints it.

@@ -27,12 +27,12 @@ use crate::format::variable::Variable;
 use crate::format::{lease, times, values};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
+use crate::jobs::duration::in_words;
 use crate::jobs::lease::Lease;
 use crate::jobs::options::{
     BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, DURATION_MS_MAX, Options, PRIORITY_DEFAULT,
     PRIORITY_MAX, RETRIES_MAX, Shown, Tags, UniqueUntil,
 };
-use crate::jobs::queue_rules::in_words;
 use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// A job's options; `None` means unspecified.

@@ -9,7 +9,6 @@ use crate::format::times;
 use crate::jobs::cron::UTC;
 use crate::jobs::cron_spec::{SPEC_BYTES_MAX, Spec, WEEKDAYS};
 use crate::jobs::duration;
-use crate::jobs::queue_rules::in_words;
 use crate::queue::cron_slots::{Zones, following};
 use crate::types::Millis;
 
@@ -29,7 +28,7 @@ fn from_words(text: &str) -> Option<String> {
     if let Some(length) = lower.strip_prefix("every ")
         && let Ok(ms) = duration::parse_ms(length)
     {
-        return Some(format!("@every {}", in_words(ms)));
+        return Some(format!("@every {}", duration::in_words(ms)));
     }
     let rest =
         ["every day ", "daily ", "every ", ""].iter().find_map(|lead| lower.strip_prefix(lead))?;
@@ -47,7 +46,7 @@ fn from_words(text: &str) -> Option<String> {
 /// Suggests a fix for common mistakes, such as a pasted crontab line.
 fn advice(text: &str) -> Option<String> {
     if let Ok(ms) = duration::parse_ms(text) {
-        return Some(format!("that is a duration: write '@every {}'", in_words(ms)));
+        return Some(format!("that is a duration: write '@every {}'", duration::in_words(ms)));
     }
     if let Ok(said) = NaturalTime::parse(text) {
         let is_once = said.days_ahead.is_some() || said.year.is_some() || said.direction.is_some();

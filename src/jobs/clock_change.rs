@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::duration::in_words;
 use crate::types::{CronName, Index, Millis};
 
 /// A change of the state machine's clocks.

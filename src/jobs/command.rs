@@ -14,6 +14,7 @@ use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::clock_change::{ClockChange, CronMove};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
+use crate::jobs::duration::in_words;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{NewJob, Serves, Status};
@@ -21,7 +22,7 @@ use crate::jobs::lease::{ForgetOutcome, ProcessClaim};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::options::Tags;
-use crate::jobs::queue_rules::{QueueChange, in_words};
+use crate::jobs::queue_rules::QueueChange;
 use crate::msgpack::unpack::List;
 use crate::types::{
     CronName, Fence, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,

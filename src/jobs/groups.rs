@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::duration::in_words;
 use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
-use crate::jobs::queue_rules::{QueueChange, Rate, in_words};
+use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::msgpack::Reader;
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, Millis, QueueName};

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::duration::in_words;
 use crate::jobs::job::StatusUpdate;
-use crate::jobs::queue_rules::in_words;
 use crate::jobs::resources::Usage;
 use crate::types::{Fence, JobId, Level};
 

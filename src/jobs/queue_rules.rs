@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::duration;
 use crate::jobs::options::DURATION_MS_MAX;
 
+pub use crate::compat::jobs_queue_rules::*;
+
 /// The highest concurrency limit.
 pub const LIMIT_MAX: u32 = 1 << 24;
 
@@ -78,9 +80,9 @@ impl Retain {
     pub fn in_words(&self) -> String {
         let words = [
             self.count.map(|count| format!("count={count}")),
-            self.age_ms.map(|age| format!("age={}", in_words(age))),
+            self.age_ms.map(|age| format!("age={}", duration::in_words(age))),
             self.dead_count.map(|count| format!("dead-count={count}")),
-            self.dead_age_ms.map(|age| format!("dead-age={}", in_words(age))),
+            self.dead_age_ms.map(|age| format!("dead-age={}", duration::in_words(age))),
         ];
         words.into_iter().flatten().collect::<Vec<_>>().join(",")
     }
@@ -122,10 +124,4 @@ impl QueueChange {
             | Self::Retain(None) => None,
         }
     }
-}
-
-/// Formats a duration in the largest unit that represents it exactly.
-#[must_use]
-pub fn in_words(ms: u64) -> String {
-    duration::in_words(ms)
 }

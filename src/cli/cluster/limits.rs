@@ -13,9 +13,10 @@ use crate::cli::support::session::Session;
 use crate::format::number::Number;
 use crate::format::{lease, values};
 use crate::jobs::command::Limits;
+use crate::jobs::duration::in_words;
 use crate::jobs::lease::Lease;
 use crate::jobs::limits::LimitsChange;
-use crate::jobs::queue_rules::{Retain, in_words};
+use crate::jobs::queue_rules::Retain;
 
 /// Options of `cluster limits`.
 #[derive(Clone, Debug, Args)]

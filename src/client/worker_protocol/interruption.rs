@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::client::clock;
 use crate::client::worker::context::Abandoned;
+use crate::jobs::duration::in_words;
 use crate::jobs::lease::LEASE_MS_MIN;
-use crate::jobs::queue_rules::in_words;
 
 /// Why a worker stopped an attempt before it had a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

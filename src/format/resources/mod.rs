@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::format::number::Number;
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::duration::in_words;
 use crate::jobs::resources::{
     AttemptUsage, JobUsage, Needs, Resource, Resources, Usage, WorkerResources, amount_in_words,
     bytes_in_words, parse_amount,

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::duration::in_words;
 use crate::jobs::resources::bytes_in_words;
 
 /// Maximum length of a value that is shown in one line.

@@ -4,9 +4,10 @@ pub(crate) mod details;
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::duration::in_words as span;
 use crate::jobs::job::Status;
 use crate::jobs::options::Tags;
-use crate::jobs::queue_rules::{Rate, in_words as span};
+use crate::jobs::queue_rules::Rate;
 use crate::types::{Fence, Index, JobId, Millis, QueueName, Tag, WorkerId};
 
 /// The state of the candidate workers just before an attempt was assigned.

@@ -5,11 +5,11 @@
 
 use crate::jobs::command::{Event, UpdateOutcome};
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
+use crate::jobs::duration::in_words;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{DURATION_MS_MAX, Options};
-use crate::jobs::queue_rules::in_words;
 use crate::queue::apply::jobs::withdrawn;
 use crate::queue::index::suspects::TIMED_OUT;
 use crate::queue::job::{End, Job, Run};

@@ -1,8 +1,8 @@
 //! Timers on the log clock: start times, TTLs, rate limits, holds and retention.
 
 use crate::jobs::command::Event;
+use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
-use crate::jobs::queue_rules::in_words;
 use crate::queue::index::jobs::Timer;
 use crate::queue::job::End;
 use crate::queue::machine::Machine;

@@ -3,8 +3,8 @@
 //! These reasons are `Reason::Other`, because a new variant would break programs that match on
 //! `Reason`. Their sentences are final, so they give absolute times.
 
+use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
-use crate::jobs::queue_rules::in_words;
 use crate::jobs::reason::details::{DetailedReason, Details};
 use crate::jobs::reason::{
     GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, GROUP_TAG_LIMIT, count,

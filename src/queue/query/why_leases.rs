@@ -1,8 +1,8 @@
 //! Explains an attempt's lease, and the wait for a worker that is out of contact.
 
+use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
 use crate::jobs::lease::{LEASE_MS_MIN, Lease, LeaseView};
-use crate::jobs::queue_rules::in_words;
 use crate::jobs::reason::details::{DetailedReason, Details};
 use crate::jobs::reason::{LEASE, LEASE_UNSUPPORTED, OUT_OF_CONTACT};
 use crate::queue::index::workers::WorkerState;

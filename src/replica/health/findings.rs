@@ -1,6 +1,6 @@
 //! Turns what a replica knows about the members into findings.
 
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::duration::in_words;
 use crate::raft::configuration::Member;
 use crate::replica::core::Replica;
 use crate::replica::health::SLOW_SYNC_MS;

@@ -4,8 +4,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use crate::format::number::Number;
 use crate::format::schema::Duration;
+use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
-use crate::jobs::queue_rules::in_words;
 use crate::replica::rates::Step;
 use crate::types::{CronName, Fence, GroupName, JobId, QueueName, Tag, WorkerId};
 use crate::web::api::operation::Parameter;

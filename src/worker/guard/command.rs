@@ -8,10 +8,10 @@ use bytes::Bytes;
 use rustix::process::{Pid, test_kill_process_group};
 
 use crate::jobs::command_setup::Setup;
+use crate::jobs::duration::in_words;
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_error};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::output_limit;
-use crate::jobs::queue_rules::in_words;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::accounting::Account;

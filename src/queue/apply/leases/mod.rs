@@ -11,11 +11,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::jobs::command::Event;
+use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
 use crate::jobs::lease::{
     ATTEMPTS_MAX, ForgetOutcome, LEASE_MS_MAX, LEASE_MS_MIN, Lease, LeaseView, ProcessClaim,
 };
-use crate::jobs::queue_rules::in_words;
 use crate::queue::apply::workers::Loss;
 use crate::queue::index::leases::{Detachment, LeasedAttempt, Leases};
 use crate::queue::index::suspects::{Blame, Crash};

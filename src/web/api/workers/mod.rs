@@ -19,6 +19,7 @@ use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::duration::in_words;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{
     Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
@@ -30,7 +31,6 @@ use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
-use crate::jobs::queue_rules::in_words;
 use crate::jobs::resources::Resources;
 use crate::net::replica_queries;
 use crate::types::{

@@ -12,7 +12,7 @@ pub(crate) use self::backlog::BacklogHistory;
 use self::backlog::{EXAMINED_QUEUES_MAX, Sample};
 use self::plot::{Chart, Line, Shape, Unit};
 use self::range::Range;
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::duration::in_words;
 use crate::replica::rates::{Counts, Series, Step};
 use crate::types::{Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};

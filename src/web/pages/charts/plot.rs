@@ -5,7 +5,7 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::duration::in_words;
 use crate::types::Millis;
 use crate::web::pages::charts::Range;
 use crate::web::pages::layout::Frame;

@@ -2,9 +2,9 @@
 
 use maud::{Markup, html};
 
+use crate::jobs::duration::in_words;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, Shown};
-use crate::jobs::queue_rules::in_words;
 use crate::types::Millis;
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::Terms;

@@ -2,7 +2,8 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::queue_rules::{Rate, in_words};
+use crate::jobs::duration::in_words;
+use crate::jobs::queue_rules::Rate;
 use crate::queue::queues::{Queue, Rules};
 use crate::types::QueueName;
 use crate::web::pages::charts;
