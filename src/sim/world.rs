@@ -615,7 +615,7 @@ impl World {
             }
             if since > LEADER_MS_MAX && self.leader().is_none() {
                 let state = self.describe();
-                return Err(format!("healed for {since} ms, and nobody leads\n{state}"));
+                return Err(format!("healed for {since} ms, and there is no leader\n{state}"));
             }
             self.later(SETTLE_MS, EventKind::Settle);
             return Ok(true);

@@ -163,7 +163,7 @@ impl World {
                 return (world, leader);
             }
         }
-        panic!("nobody leads");
+        panic!("there is no leader");
     }
 
     /// Delivers all messages, batched per node.

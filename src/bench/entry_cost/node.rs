@@ -185,7 +185,7 @@ impl Node {
                 return node;
             }
         }
-        panic!("nobody leads");
+        panic!("there is no leader");
     }
 
     pub(crate) fn machine(&self) -> &Machine {

@@ -171,7 +171,7 @@ impl Restores {
                 ));
             }
         }
-        world.leader().ok_or("nobody leads")?;
+        world.leader().ok_or("there is no leader")?;
         let mut filter = Filter { limit: PAGE, ..Filter::default() };
         loop {
             let (jobs, more) = saved.list(&filter);

@@ -95,7 +95,7 @@ impl Scenario {
     /// Sends a request to the leader, and waits until it has succeeded.
     fn call(&mut self, request: Request) -> Result<(), Violation> {
         let (deadline, name) = (self.world.now + DEADLINE_MS, request.name());
-        let to = self.world.leader().ok_or("nobody leads")?;
+        let to = self.world.leader().ok_or("there is no leader")?;
         let asker = Asker { caller: Caller::Submitter, corr: self.world.now };
         self.world.later(1, EventKind::Ask { to, request: Box::new(request), asker });
         loop {
