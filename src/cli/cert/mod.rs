@@ -46,7 +46,7 @@ Renew certificates, even if they have expired. Nodes reload them within 2 s:
 Replace the CA: raftq cert rotate --help
 
 `init` also writes a client certificate for your own commands. Other users need a token and a copy \
-of tls/ca.crt in ~/.config/raftq. ca.crt is not secret. All procedures are in docs/security.md.";
+of tls/ca.crt in ~/.config/raftq. ca.crt is not secret. Procedures are in docs/certificates.md.";
 
 /// Options of `cert`.
 #[derive(Clone, Debug, Args)]
