@@ -132,6 +132,7 @@ pub mod wire;
 #[doc(hidden)]
 pub mod worker;
 
+mod collections;
 mod compat;
 mod tasks;
 

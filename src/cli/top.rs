@@ -17,6 +17,7 @@ use crate::cli::support::session::Session;
 use crate::client::blocking::Watcher;
 use crate::client::watch::From;
 use crate::clock;
+use crate::collections;
 use crate::format::display::{moment, or_nothing, plain};
 use crate::format::resources::free_in_words;
 use crate::format::values;
@@ -328,7 +329,9 @@ fn queue_table(queues: &[QueueView], seen: &Activity, now: Millis, room: usize) 
         Column::Left("RULES"),
     ]);
     let mut busiest: Vec<&QueueView> = queues.iter().collect();
-    busiest.sort_by_key(|queue| std::cmp::Reverse((queue.running, queue.pending)));
+    collections::sort_by_key(&mut busiest, |queue| {
+        std::cmp::Reverse((queue.running, queue.pending))
+    });
     for queue in busiest.into_iter().take(room) {
         let (taken, ended) = seen.rates(&queue.name, now);
         table.row(vec![
@@ -358,7 +361,9 @@ fn worker_table(
         Column::Left(if free.is_empty() { "" } else { "            FREE" }),
     ]);
     let mut busiest: Vec<&WorkerView> = workers.iter().collect();
-    busiest.sort_by_key(|worker| std::cmp::Reverse((worker.state == "live", worker.running)));
+    collections::sort_by_key(&mut busiest, |worker| {
+        std::cmp::Reverse((worker.state == "live", worker.running))
+    });
     for worker in busiest.into_iter().take(room) {
         table.row(vec![
             worker.id.to_string(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rustix::process::geteuid;
 
+use crate::collections::{self, CollectExt};
 use crate::jobs::command::Limits;
 use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::jobs::options::Tags;
@@ -169,7 +170,7 @@ impl Config {
     pub fn reached_elsewhere(&self) -> Option<Elsewhere> {
         let own = self.own_peer().filter(|_| self.advertise.is_none())?;
         let listens = resolve(&self.listen).ok()?;
-        let reached: BTreeSet<SocketAddr> = resolve(own).ok()?.into_iter().collect();
+        let reached = resolve(own).ok()?.into_iter().collect_set();
         if *own == self.listen || listens.iter().any(|address| reached.contains(address)) {
             return None;
         }
@@ -284,7 +285,7 @@ impl Config {
     #[must_use]
     pub fn peers_sorted(&self) -> Vec<(NodeId, String)> {
         let mut peers = self.peers.clone();
-        peers.sort();
+        collections::sort_by(&mut peers, Ord::cmp);
         peers
     }
 

@@ -8,6 +8,7 @@ use crate::client::call::known_nodes::SEEDS_MAX;
 use crate::client::client::{CallOptions, Client};
 use crate::client::error::Error;
 use crate::clock;
+use crate::collections;
 use crate::net::connection;
 use crate::net::handshake::peer_list;
 use crate::node::config::{Config, Join};
@@ -255,7 +256,7 @@ fn place(config: &Config, known: Option<&Configuration>, addr: String) -> Place 
     let compared = if has_founders || given.is_empty() { &voters } else { &given };
     let mut seeds: Vec<_> = given.iter().filter(|(id, _)| *id != config.id).cloned().collect();
     seeds.push((config.id, addr.clone()));
-    seeds.sort();
+    collections::sort_by(&mut seeds, Ord::cmp);
     let joined = config.join.iter().flat_map(|join| &join.addrs);
     let mut addrs: Vec<String> = Vec::new();
     // If this node has moved, another cluster may listen at its former address.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::collections;
 use crate::msgpack;
 use crate::msgpack::PackError;
 use crate::raft::message::{Configuration, Learner, Retired, SnapshotMeta, Voter};
@@ -94,13 +95,13 @@ impl Configuration {
 
     pub fn add(&mut self, learner: Learner) {
         self.learners.push(learner);
-        self.learners.sort_by_key(|learner| learner.id);
+        collections::sort_by_key(&mut self.learners, |learner| learner.id);
     }
 
     pub fn promote(&mut self, id: NodeId) {
         let promoted = self.learners.extract_if(.., |learner| learner.id == id);
         self.voters.extend(promoted.map(|it| Voter { id, addr: it.addr, dir: Some(it.dir) }));
-        self.voters.sort_by_key(|voter| voter.id);
+        collections::sort_by_key(&mut self.voters, |voter| voter.id);
     }
 
     /// Removes a member permanently.

@@ -22,6 +22,7 @@
 
 use bytes::Bytes;
 
+use crate::collections;
 use crate::raft::configuration;
 use crate::raft::core::{ProposeError, Raft, Role};
 use crate::raft::durability::Held;
@@ -172,7 +173,7 @@ impl Raft {
             peer.is_voter = member.is_voter || is_planted(Bug::LearnerCounts);
             self.peers.push(peer);
         }
-        self.peers.sort_by_key(|peer| peer.id);
+        collections::sort_by_key(&mut self.peers, |peer| peer.id);
         for gone in former {
             if gone.feed == ReplicationMode::Snapshot(Transfer::Running) {
                 self.out.abort_snapshots.push(gone.id);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::collections;
 use crate::raft::configuration::Member;
 use crate::raft::core::{Role, Status};
 use crate::replica::core::Replica;
@@ -56,7 +57,7 @@ impl<W> Replica<W> {
                 }
             })
             .collect();
-        nodes.sort_by_key(|node| node.id);
+        collections::sort_by_key(&mut nodes, |node| node.id);
         ClusterStatus {
             cluster_id: configuration.cluster,
             node: own,

@@ -4,6 +4,7 @@ use std::fmt;
 
 use fastrand::Rng;
 
+use crate::collections;
 use crate::raft::config::FOUNDING_PATIENCE_TICKS;
 use crate::types::{NodeId, TICK_MS};
 
@@ -431,7 +432,7 @@ pub(super) fn with_outages(
 }
 
 fn numbered(mut faults: Vec<Fault>) -> Vec<Fault> {
-    faults.sort_by_key(|fault| (fault.round, fault.at_ms));
+    collections::sort_by_key(&mut faults, |fault| (fault.round, fault.at_ms));
     for (id, fault) in (1..).zip(&mut faults) {
         fault.id = id;
     }

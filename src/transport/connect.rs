@@ -10,6 +10,7 @@ use async_std::future::timeout;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
+use crate::collections;
 use crate::transport::dns::Names;
 
 /// Delay before the next address is also tried (RFC 8305 §5, "Connection Attempt Delay").
@@ -73,7 +74,7 @@ fn in_words(mut failures: Vec<(SocketAddr, io::Error)>) -> io::Error {
     }
     let kind = last.1.kind();
     failures.push(last);
-    failures.sort_by_key(|(addr, _)| *addr);
+    collections::sort_by_key(&mut failures, |(addr, _)| *addr);
     let mut text = String::new();
     for (addr, error) in failures {
         let comma = if text.is_empty() { "" } else { ", " };

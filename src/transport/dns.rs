@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 
+use crate::collections;
 use crate::tasks;
 
 /// Maximum number of cached names. The limit exceeds the number of nodes and seeds. The limit also
@@ -180,7 +181,7 @@ impl Names {
     /// Moves the matching addresses to the back, with a stable sort.
     fn sort(&self, name: &str, is_last: impl Fn(&SocketAddr) -> bool) {
         if let Some(known) = self.known().get_mut(name) {
-            known.addrs.sort_by_key(is_last);
+            collections::sort_by_key(&mut known.addrs, is_last);
         }
     }
 }

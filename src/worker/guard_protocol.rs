@@ -326,6 +326,7 @@ fn checked_length(length: u32) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collections::CollectExt;
     use crate::jobs::command_setup::ENV_COUNT_MAX;
 
     fn start(words: &[&str]) -> Order {
@@ -349,7 +350,7 @@ mod tests {
 
     #[test]
     fn job_with_metadata_and_the_most_variables_reaches_the_guard() {
-        let env = (0..ENV_COUNT_MAX).map(|n| (format!("V{n}"), String::new())).collect();
+        let env = (0..ENV_COUNT_MAX).map(|n| (format!("V{n}"), String::new())).collect_map();
         let mut setup = Setup { env, ..Setup::default() };
         setup.job.meta.insert("task", "charge");
         let assignment = Assignment {

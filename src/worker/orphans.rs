@@ -15,6 +15,7 @@ use rustix::process::{
     waitpid,
 };
 
+use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::{proc, process_secret};
@@ -71,8 +72,7 @@ impl Orphans {
 /// command's pid is also the id of its process group.
 pub(super) fn end_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u32>)]) {
     let fences: BTreeSet<Fence> = commands.iter().map(|(fence, _)| *fence).collect();
-    let groups: BTreeSet<i32> =
-        commands.iter().filter_map(|(_, pid)| pid.map(u32::cast_signed)).collect();
+    let groups = commands.iter().filter_map(|(_, pid)| pid.map(u32::cast_signed)).collect_set();
     end_all(|pid| {
         let Some(stat) = proc::stat(pid).filter(|stat| !stat.zombie) else { return false };
         match proc::fence_below(pid, name) {

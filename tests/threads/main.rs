@@ -35,6 +35,8 @@ mod compat {
     pub(crate) mod storage {}
 }
 
+#[path = "../../src/collections.rs"]
+mod collections;
 mod disk;
 #[path = "../../src/net/inbox.rs"]
 #[expect(

@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::cli::backup::new_cluster::{DataDir, NewClusterArgs, next_steps, quoted, when};
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
+use crate::collections;
 use crate::format::display::counted_jobs;
 use crate::format::number::Number;
 use crate::format::values;
@@ -96,7 +97,7 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
     let mut all =
         dirs.iter().map(|dir| look(dir, dirs.len() == 1)).collect::<Result<Vec<_>, _>>()?;
     // Prefer the log that would win an election (Raft paper §5.4.1).
-    all.sort_by_key(|it| std::cmp::Reverse((it.last_term, it.head.index)));
+    collections::sort_by_key(&mut all, |it| std::cmp::Reverse((it.last_term, it.head.index)));
     let best = all.first().ok_or_else(|| Failure::usage("specify a data directory"))?;
     check_one_cluster(best, &all)?;
     // JSON output contains either the survivors or the result, never both.

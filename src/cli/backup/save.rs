@@ -17,6 +17,7 @@ use crate::client::credentials::wants_local_auth;
 use crate::client::error::TLS_FAILURE;
 use crate::client::http::download;
 use crate::clock;
+use crate::collections;
 use crate::format::display::{counted_jobs, plain};
 use crate::format::number::Number;
 use crate::storage::backup::file::BackupFile;
@@ -97,7 +98,7 @@ fn followers_first(session: &Session) -> Vec<String> {
     if addrs.len() > 1
         && let Ok(status) = session.status_within(STATUS_TIME)
     {
-        addrs.sort_by_key(|addr| {
+        collections::sort_by_key(&mut addrs, |addr| {
             let node = status.nodes.iter().find(|node| node.addr == *addr);
             node.map(|node| (!node.is_alive, Some(node.id) == status.leader)).unwrap_or_default()
         });

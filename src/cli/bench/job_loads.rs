@@ -28,6 +28,7 @@ use crate::client::blocking::{Client, run_worker};
 use crate::client::job::{Job, new_id};
 use crate::client::worker::Worker;
 use crate::clock::monotonic;
+use crate::collections;
 use crate::types::JobId;
 
 /// Number of threads that submit at a steady rate.
@@ -465,7 +466,7 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
              not resume after it. Try again on a less busy machine",
         )
     })?;
-    gaps.sort_by(f64::total_cmp);
+    collections::sort_by(&mut gaps, f64::total_cmp);
     let (median, worst) = (median(gaps.clone()), gaps.last().copied().unwrap_or_default());
     let mut latency = latencies();
     told.iter()

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::cli::support::exit::narrate;
+use crate::collections;
 
 /// The statfs(2) types of tmpfs and ramfs.
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
@@ -10,7 +11,7 @@ const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 /// Returns the median, or NaN if there are no values.
 #[must_use]
 pub fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
+    collections::sort_by(&mut values, f64::total_cmp);
     let middle = values.len() / 2;
     let at = |place: usize| values.get(place).copied().unwrap_or(f64::NAN);
     if values.len() % 2 == 1 {

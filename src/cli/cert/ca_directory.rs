@@ -7,6 +7,7 @@ use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::owned_files::{Readers, make_dir, write};
 use crate::cli::support::user_settings::settle;
 use crate::clock;
+use crate::collections;
 use crate::format::values;
 use crate::net::auth::peer_user;
 use crate::net::tls::{CA, CA_KEY, CERTIFICATE, Files, JOINED, KEY, PEERS, node_in_dir};
@@ -134,7 +135,7 @@ pub(super) fn local_nodes(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, 
 /// Returns all initial and invited nodes with their latest addresses.
 pub(in crate::cli) fn nodes(dir: &Path) -> Result<Nodes, Failure> {
     let mut nodes = [joined(dir)?, node_list(&dir.join(PEERS))?].concat();
-    nodes.sort_by_key(|(id, _)| *id);
+    collections::sort_by_key(&mut nodes, |(id, _)| *id);
     nodes.dedup_by_key(|(id, _)| *id);
     Ok(nodes)
 }

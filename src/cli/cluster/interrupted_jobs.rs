@@ -7,6 +7,7 @@ use crate::cli::support::exit::{Effect, Failure};
 use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
 use crate::client::reads::Page;
+use crate::collections::CollectExt;
 use crate::format::display::{counted_jobs, plain};
 use crate::jobs::job::{JobView, Status};
 use crate::types::{JobId, NodeId, WorkerId};
@@ -27,7 +28,7 @@ pub(super) fn warnings(nodes: &[NodeId], loses_quorum: bool, session: &Session) 
 
 fn find(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Result<Vec<String>, Failure> {
     let program = session.program();
-    let built_in: BTreeSet<WorkerId> = nodes.iter().copied().map(WorkerId::built_in).collect();
+    let built_in = nodes.iter().copied().map(WorkerId::built_in).collect_set();
     let mut lines = Vec::new();
     for worker in &built_in {
         lines.extend(warning(

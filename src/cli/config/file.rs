@@ -9,6 +9,7 @@ use clap::{Arg, ArgAction, Command};
 use toml::de::{DeTable, DeValue};
 
 use crate::cli::support::exit::Failure;
+use crate::collections;
 
 /// The flag that specifies the config file.
 pub(super) const FLAG: &str = "config";
@@ -66,7 +67,7 @@ impl ConfigFile {
             )
         })?;
         let mut entries: Vec<_> = table.get_ref().iter().collect();
-        entries.sort_by_key(|(key, _)| key.span().start);
+        collections::sort_by_key(&mut entries, |(key, _)| key.span().start);
         let mut settings: Vec<Setting<'a>> = Vec::new();
         for (key, value) in entries {
             let line = self.line_at(key.span().start);

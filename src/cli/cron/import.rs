@@ -21,6 +21,7 @@ use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::cli::workers::{self, Need};
 use crate::clock;
+use crate::collections::CollectExt;
 use crate::format::crontab::{self, Item, Line, UserColumn};
 use crate::format::display::{command_line, plain};
 use crate::format::number::Number;
@@ -339,7 +340,7 @@ impl<'a> Plan<'a> {
             Ok(Parsed::Variable(_)) | Err(_) => None,
         });
         let mut entries: Vec<&mut CronLine> = entries.collect();
-        let specs: BTreeSet<_> = entries.iter().map(|line| line.entry.spec.clone()).collect();
+        let specs = entries.iter().map(|line| line.entry.spec.clone()).collect_set();
         for cron in session.crons()? {
             let is_needed = plan.owns(&cron) || specs.contains(&cron.spec);
             let cron = if is_needed { session.cron(&cron.name)? } else { cron };

@@ -3,10 +3,11 @@
 //! Lines have no names, but a line should keep its cron after an edit or a move. A cron's pause
 //! state and settings must never pass to another line, so uncertain matches are reported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::cli::cron::options_comment::{Settings, Stated};
 use crate::cli::cron::shell_command::ShellCommand;
+use crate::collections::CollectExt;
 use crate::format::crontab::Entry;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::CronView;
@@ -108,7 +109,7 @@ pub(in crate::cli) fn pair(
 
 /// Returns the crons with shell commands that no line has claimed.
 fn free_crons<'a>(lines: &[&mut CronLine], crons: &[&'a CronView]) -> Vec<Known<'a>> {
-    let taken: BTreeSet<_> = lines.iter().filter_map(|line| line.entry.name.as_ref()).collect();
+    let taken = lines.iter().filter_map(|line| line.entry.name.as_ref()).collect_set();
     let free = crons.iter().filter(|cron| !taken.contains(&cron.name));
     free.filter_map(|&cron| Some((cron, shell_command(cron)?))).collect()
 }
@@ -246,7 +247,7 @@ pub(super) fn name_the_rest<'a>(
     lines: &mut [&mut CronLine],
     in_use: impl Iterator<Item = &'a CronName>,
 ) {
-    let mut taken: BTreeSet<_> = in_use.cloned().collect();
+    let mut taken = in_use.cloned().collect_set();
     taken.extend(lines.iter().filter_map(|line| line.entry.name.clone()));
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for entry in lines.iter_mut().map(|line| &mut line.entry).filter(|entry| entry.name.is_none()) {

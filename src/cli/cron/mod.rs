@@ -6,7 +6,6 @@ mod options_comment;
 mod shell_command;
 
 pub use crate::compat::cli_cron::*;
-use std::collections::BTreeSet;
 
 use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
@@ -19,6 +18,7 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
 use crate::cli::workers::{self, Need};
+use crate::collections::CollectExt;
 use crate::format::cron::{AddedShape, AskedShape, CronShape};
 use crate::format::display::{command_line, moment, or_nothing, plain, quote};
 use crate::format::job_options::JobOptions;
@@ -227,8 +227,7 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let id = JobId::default();
     let (queue, body, options) = (cron.queue.clone(), cron.body.clone(), cron.options.clone());
-    let needs: BTreeSet<Need> =
-        Need::of(&NewJob { id, queue, body, options }).into_iter().collect();
+    let needs = Need::of(&NewJob { id, queue, body, options }).into_iter().collect_set();
     let placing = Placing { replace: args.replace, source: None };
     let added = session
         .add_cron(cron, placing)

@@ -14,7 +14,6 @@ pub mod unique_conflicts;
 mod word;
 
 pub use crate::compat::cli_submit::*;
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
@@ -32,6 +31,7 @@ use crate::cli::support::output::{Out, stdout_may_be_closed};
 use crate::cli::support::session::Session;
 use crate::cli::workers::{self, Need};
 use crate::clock;
+use crate::collections::CollectExt;
 use crate::format::display::command_line;
 use crate::format::job_options::{At, JobOptions};
 use crate::format::job_references::Named;
@@ -226,7 +226,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     if let Some(fault) = fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
         return Err(Failure::usage(fault));
     }
-    let needs: BTreeSet<Need> = Need::of(&job).into_iter().collect();
+    let needs = Need::of(&job).into_iter().collect_set();
     let submitted =
         session.submit(job.clone()).map_err(|failure| explain(failure, id, args, session))?;
     if submitted.id != id {

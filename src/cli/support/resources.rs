@@ -6,6 +6,7 @@ use crate::cli::support::exit::Failure;
 use crate::cli::support::leases::are_supported;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
+use crate::collections::CollectExt;
 use crate::jobs::job::JobView;
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::types::WorkerId;
@@ -34,5 +35,5 @@ pub(in crate::cli) fn of_workers(
     let read = are_supported(session).then_some(Request::ListResources { worker: None });
     let reply = read.map(|read| session.read_if_supported(read, None)).transpose()?.flatten();
     let Some(Reply::Resources(all)) = reply else { return Ok(BTreeMap::new()) };
-    Ok(all.into_iter().map(|it| (it.worker.clone(), it)).collect())
+    Ok(all.into_iter().map(|it| (it.worker.clone(), it)).collect_map())
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::client::client::Client;
 use crate::client::error::Error;
+use crate::collections::CollectExt;
 use crate::jobs::dependencies::AfterFailed;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
@@ -61,7 +62,7 @@ impl Client {
             );
             Some((id, text))
         });
-        Ok(explained.collect())
+        Ok(explained.collect_map())
     }
 
     async fn dependents_in_ordered_groups<'a>(
@@ -91,7 +92,7 @@ impl Client {
         listed: &[Outline],
         start: &BTreeMap<JobId, &Outline>,
     ) -> Result<(Dependents, Vec<Outline>), Error> {
-        let listed: BTreeMap<_, _> = listed.iter().map(|job| (job.id, job)).collect();
+        let listed = listed.iter().map(|job| (job.id, job)).collect_map();
         let (mut dependents, mut causes) = (Dependents::new(), Vec::new());
         let mut seen: BTreeSet<JobId> = start.keys().copied().collect();
         let mut open: Vec<Outline> = start.values().map(|job| (*job).clone()).collect();

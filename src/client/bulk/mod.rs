@@ -12,6 +12,7 @@ use crate::client::call::request_info::describe;
 use crate::client::client::{Client, misplaced};
 use crate::client::error::{Error, Story};
 use crate::client::job::new_id;
+use crate::collections;
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
@@ -112,7 +113,7 @@ impl Client {
             let found = |at: usize| found.get(at).and_then(Option::as_ref);
             // A callback is older than its members, but must be cancelled before them.
             let key = |(is_callback, at_ms)| (is_callback && action == Action::Cancel, at_ms);
-            jobs.sort_by_key(|(at, _)| found(*at).map(|it| key(it.0)));
+            collections::sort_by_key(&mut jobs, |(at, _)| found(*at).map(|it| key(it.0)));
             if action == Action::Cancel {
                 jobs.reverse();
             } else if action == Action::Retry {

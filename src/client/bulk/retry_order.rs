@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collections::CollectExt;
 use crate::jobs::dependencies::AfterFailed;
 use crate::jobs::options::Options;
 use crate::types::{JobId, Level};
@@ -35,8 +36,7 @@ pub(crate) fn retry_order(jobs: &[(JobId, &Options)], level: Level) -> Vec<usize
 
 /// Maps the position of a job to the positions of the jobs that must be retried before it.
 fn predecessors(jobs: &[(JobId, &Options)], moves_dependents: bool) -> BTreeMap<usize, Vec<usize>> {
-    let positions: BTreeMap<JobId, usize> =
-        jobs.iter().enumerate().map(|(at, (id, _))| (*id, at)).collect();
+    let positions = jobs.iter().enumerate().map(|(at, (id, _))| (*id, at)).collect_map();
     let mut members: BTreeMap<JobId, Vec<usize>> = BTreeMap::new();
     for (at, (_, options)) in jobs.iter().enumerate() {
         if let Some(callback) = options.batch {

@@ -15,6 +15,7 @@ pub use needs::Needs;
 pub(crate) use needs::Size;
 pub use usage::{AttemptUsage, JobUsage, Usage};
 
+use crate::collections::CollectExt;
 use crate::types::WorkerId;
 
 /// Maximum resources that a worker declares, or that a job needs.
@@ -204,7 +205,7 @@ impl Resources {
 
 impl FromIterator<(String, Resource)> for Resources {
     fn from_iter<I: IntoIterator<Item = (String, Resource)>>(resources: I) -> Self {
-        Self(resources.into_iter().collect())
+        Self(resources.into_iter().collect_map())
     }
 }
 

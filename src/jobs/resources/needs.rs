@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::collections::CollectExt;
 use crate::jobs::resources::{
     RESOURCE_BYTES, Resource, amount_fault, amount_in_words, count_fault, name_fault, parse_amount,
 };
@@ -67,7 +68,7 @@ impl Needs {
 
 impl FromIterator<(String, u64)> for Needs {
     fn from_iter<I: IntoIterator<Item = (String, u64)>>(needs: I) -> Self {
-        let by_name: BTreeMap<_, _> = needs.into_iter().collect();
+        let by_name = needs.into_iter().collect_map();
         let each = by_name.iter().map(|(name, amount)| match amount_in_words(name, *amount) {
             words if parse_amount(&words) == Ok(*amount) => format!("{name}={words}"),
             _ => format!("{name}={amount}"),
@@ -85,7 +86,7 @@ impl fmt::Display for Needs {
 
 impl Serialize for Needs {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.iter().collect::<BTreeMap<_, _>>().serialize(serializer)
+        self.iter().collect_map().serialize(serializer)
     }
 }
 

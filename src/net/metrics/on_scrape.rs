@@ -1,11 +1,11 @@
 //! Metrics that are computed on each scrape instead of each turn: readiness, members and queues.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_std::future::timeout;
 
+use crate::collections::{self, CollectExt};
 use crate::jobs::cron::CronView;
 use crate::net::metrics::prometheus::Page;
 use crate::net::replica_queries;
@@ -127,7 +127,7 @@ fn members(status: &ClusterStatus, page: &mut Page) {
 /// Compares the digests in a leader's status. All digests refer to the same index. An unknown
 /// digest is empty.
 fn differ<'a>(digests: impl Iterator<Item = &'a str>) -> bool {
-    digests.filter(|digest| !digest.is_empty()).collect::<BTreeSet<_>>().len() > 1
+    digests.filter(|digest| !digest.is_empty()).collect_set().len() > 1
 }
 
 fn queues(machine: &Machine, now: Millis, page: &mut Page) {
@@ -151,7 +151,7 @@ fn crons(machine: &Machine, page: &mut Page) {
         machine.crons().after(None).map(|it| machine.cron_view(it, false)).collect();
     let mut highest = |name, help, value: fn(&CronView) -> u64| {
         let mut rows: Vec<_> = crons.iter().map(|it| (&it.name, value(it))).collect();
-        rows.sort_by_key(|(_, value)| Reverse(*value));
+        collections::sort_by_key(&mut rows, |(_, value)| Reverse(*value));
         page.gauges(name, help, "cron", rows.into_iter().take(CRONS_MAX));
     };
     let help = "Jobs of this cron that have failed since one last completed.";
@@ -177,7 +177,7 @@ fn crons(machine: &Machine, page: &mut Page) {
 
     let seconds = |cron: &CronView| cron.last_success_ms().map_or(0, |at| at.0 / 1000);
     let mut rows: Vec<_> = crons.iter().map(|it| (&it.name, seconds(it))).collect();
-    rows.sort_by_key(|(_, seconds)| *seconds);
+    collections::sort_by_key(&mut rows, |(_, seconds)| *seconds);
     let help = "Unix time at which a job of this cron last completed, or 0.";
     page.gauges("cron_last_success_seconds", help, "cron", rows.into_iter().take(CRONS_MAX));
 }

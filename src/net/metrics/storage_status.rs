@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::collections::CollectExt;
 use crate::net::metrics::Number;
 use crate::net::metrics::prometheus::Page;
 use crate::types::{NodeId, TICK_MS, Ticks};
@@ -46,7 +47,7 @@ impl StorageStatus {
         let age = |at: Ticks| Duration::from_millis(now.0.saturating_sub(at.0) * TICK_MS);
         let mut peers = self.peers();
         peers.retain(|_, at| age(*at) < REPORT_LIFETIME);
-        peers.keys().copied().collect()
+        peers.keys().copied().collect_set()
     }
 
     pub(in crate::net) fn render(&self, page: &mut Page) {

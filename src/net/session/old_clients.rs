@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use crate::collections::CollectExt;
 use crate::jobs::access::Pass;
 use crate::jobs::command_setup::ENV_COUNT_MAX_LEVEL_6;
 use crate::jobs::options::Options;
@@ -86,6 +87,6 @@ fn shorten_env(options: &mut Option<Arc<Options>>) {
     let env = &mut Arc::make_mut(setup).env;
     let kept = ENV_COUNT_MAX_LEVEL_6 - 1;
     let note = format!("{} more variables; upgrade this client to see them", env.len() - kept);
-    *env = std::mem::take(env).into_iter().take(kept).collect();
+    *env = std::mem::take(env).into_iter().take(kept).collect_map();
     env.insert(OMITTED.into(), note);
 }

@@ -335,6 +335,7 @@ impl<V: Clone + fmt::Debug> fmt::Debug for GroupTree<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collections;
     use crate::types::GroupName;
 
     /// A number and a size.
@@ -394,7 +395,7 @@ mod tests {
             let after = below(KEYS);
             assert!(tree.above(Some(&key(after))).eq(model.range(after + 1..).map(|(_, it)| it)));
             let mut by_size: Vec<_> = model.values().collect();
-            by_size.sort_by_key(|(number, size)| (Reverse(*size), *number));
+            collections::sort_by_key(&mut by_size, |(number, size)| (Reverse(*size), *number));
             assert!(tree.largest_first().eq(by_size));
         }
     }

@@ -75,6 +75,7 @@ mod tests {
     use imbl::OrdMap;
 
     use super::*;
+    use crate::collections::CollectExt;
     use crate::jobs::intake::Intake;
     use crate::jobs::job::Serves;
     use crate::queue::index::workers::{Worker, WorkerState};
@@ -126,7 +127,7 @@ mod tests {
             of(&Work::Commands, &["host=m"]),
             of(&Work::Payloads(queue), &[]),
         ];
-        let mut classes: BTreeMap<Class, ()> = offered.iter().map(|it| (it.clone(), ())).collect();
+        let mut classes = offered.iter().map(|it| (it.clone(), ())).collect_map();
         for number in 0..1_000 {
             let (away, other) = (format!("host={number}"), format!("z{number}"));
             classes.insert(of(&Work::Commands, &[&away]), ());

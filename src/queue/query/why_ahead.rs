@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::collections::CollectExt;
 use crate::jobs::reason::Reason;
 use crate::queue::index::groups::Group;
 use crate::queue::index::ready_lines::{Class, Lane};
@@ -57,7 +58,7 @@ impl Machine {
             }
         }
         let is_all = names.len() <= GROUPS_MAX;
-        let mut names: BTreeSet<_> = names.into_iter().take(GROUPS_MAX).collect();
+        let mut names = names.into_iter().take(GROUPS_MAX).collect_set();
         let rules = self.indexes.group_rules(queue);
         // No line lists a group at its limit, but it competes for the slot that its job will free.
         if rules.limit.is_some() && (shortage.workers || shortage.queue_limit) {

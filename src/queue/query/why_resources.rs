@@ -1,7 +1,6 @@
 //! Explains waits for slots and resources, and the reservations that prevent starvation.
 
-use std::collections::BTreeSet;
-
+use crate::collections::CollectExt;
 use crate::jobs::reason::details::{DetailedReason, Details};
 use crate::jobs::reason::{RESERVATION, RESOURCES_BUSY, TOO_LARGE, WORKER_RESERVED};
 use crate::jobs::resources::{Resources, Size, amount_in_words};
@@ -54,7 +53,7 @@ impl Machine {
     /// Lists the resources of the workers that serve a class, which reveals a misspelled name.
     fn declared(&self, class: &Class) -> String {
         let offers = self.serving(class).filter_map(|it| self.allocations.offer_of(&it.id));
-        let names: BTreeSet<_> = offers.flat_map(Resources::iter).map(|(name, _)| name).collect();
+        let names = offers.flat_map(Resources::iter).map(|(name, _)| name).collect_set();
         let names: Vec<_> = names.into_iter().take(NAMED_MAX).collect();
         if names.is_empty() { String::new() } else { format!(" (only {})", names.join(", ")) }
     }

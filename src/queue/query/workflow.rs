@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::collections;
 use crate::jobs::dependencies::workflow::{
     STAGES_MAX, StatusCounts, WORKFLOW_JOBS_MAX, Workflow, WorkflowFailure, WorkflowStage,
 };
@@ -111,7 +112,7 @@ impl Machine {
 fn stages<'a>(jobs: &[&'a Job], readers: &[Vec<usize>]) -> Vec<Stage<'a>> {
     let depths = depths(readers);
     let mut order: Vec<usize> = (0..jobs.len()).collect();
-    order.sort_by_key(|at| depths[*at]);
+    collections::sort_by_key(&mut order, |at| depths[*at]);
     let (mut stages, mut positions) = (Vec::new(), BTreeMap::new());
     let mut stage_of = vec![0; jobs.len()];
     for at in order {

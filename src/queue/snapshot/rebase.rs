@@ -6,8 +6,7 @@
 //! [`ENTRIES_PER_MS`] entries per millisecond since 1970. No log grows that fast. A newer cluster
 //! therefore always starts at a higher index than older clusters, regardless of the backup used.
 
-use std::collections::BTreeSet;
-
+use crate::collections::CollectExt;
 use crate::jobs::command::{Command, Outcome, QueueOutcome, Release, Stamped};
 use crate::jobs::job::Status;
 use crate::jobs::queue_rules::QueueChange;
@@ -135,7 +134,7 @@ impl Machine {
         let of_crons = self.crons.after(None).map(|cron| &cron.new.queue);
         let all = self.queues().map(|(name, _)| name).chain(of_crons);
         let open = all.filter(|name| self.rules(name).is_none_or(|it| it.paused_ms.is_none()));
-        let open: BTreeSet<QueueName> = open.cloned().collect();
+        let open = open.cloned().collect_set();
         for name in &open {
             let outcome =
                 self.apply_next(now, Command::ChangeQueue(name.clone(), QueueChange::Pause));

@@ -3,6 +3,7 @@
 //! It offers what tests of several features need. A helper for one feature is a function in that
 //! feature's file. Jobs are named by their numbers, and `w` is the worker where none is named.
 
+use crate::collections;
 use crate::jobs::change::Change;
 use crate::jobs::command::{
     CancelOutcome, Command, Event, Limits, Outcome, Pair, RegisterOutcome, Registration, Release,
@@ -359,7 +360,7 @@ impl Rig {
         let filter =
             Filter { status: Some(Status::Pending), limit: usize::MAX, ..Filter::default() };
         let mut ids: Vec<_> = self.machine.list(&filter).0.iter().map(|view| view.id).collect();
-        ids.sort_by_key(|id| self.machine.job(*id).unwrap().sequence);
+        collections::sort_by_key(&mut ids, |id| self.machine.job(*id).unwrap().sequence);
         ids
     }
 }

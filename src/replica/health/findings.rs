@@ -1,5 +1,6 @@
 //! Turns what a replica knows about the members into findings.
 
+use crate::collections;
 use crate::jobs::duration::in_words;
 use crate::raft::configuration::Member;
 use crate::replica::core::Replica;
@@ -39,7 +40,7 @@ impl<W> Replica<W> {
                 [self.clocks_in_doubt(), self.wrong_time(), self.full_queue(), self.saturation()];
             health.findings.extend(others.into_iter().flatten());
         }
-        health.findings.sort_by_key(|finding| !finding.is_problem);
+        collections::sort_by_key(&mut health.findings, |finding| !finding.is_problem);
         health
     }
 

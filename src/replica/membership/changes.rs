@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collections::CollectExt;
 use crate::raft::configuration;
 use crate::raft::core::{PeerState, PeerStatus, ProposeError};
 use crate::raft::message::{Configuration, EntryKind};
@@ -159,7 +160,7 @@ impl<W> Replica<W> {
         let passing =
             ids.filter(|id| self.raft.is_responsive(*id) && self.cluster.has_applied(*id, goal));
         let count = |id| (id, checks.passed.get(&id).map_or(1, |passed| passed + 1));
-        checks.passed = passing.map(count).collect();
+        checks.passed = passing.map(count).collect_map();
         if self.raft.configuration().level < Level::MEMBERS {
             return;
         }

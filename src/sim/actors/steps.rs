@@ -7,6 +7,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use crate::client::error::Error;
+use crate::collections::CollectExt;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{Assignment, Body, NewJob};
@@ -153,7 +154,7 @@ impl StepRunner {
         let Request::WriteCheckpoint(write) = request else {
             let cursor = found.iter().find(|it| it.name == CURSOR);
             run.version = cursor.map_or(0, |it| it.version);
-            run.saved = Some(found.iter().map(|it: &Checkpoint| it.name.clone()).collect());
+            run.saved = Some(found.iter().map(|it: &Checkpoint| it.name.clone()).collect_set());
             return self.begin_step(fence, run, now, rng);
         };
         if write.operation != Operation::ClaimStep {

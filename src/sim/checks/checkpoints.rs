@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::collections::CollectExt;
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Event, Outcome, RetryOutcome};
@@ -54,7 +55,7 @@ pub(super) fn running_fences(machine: &Machine, command: &Command) -> Vec<Option
 
 fn stored(machine: &Machine, id: JobId) -> Saved {
     let all = machine.job(id).map(|job| job.checkpoints()).unwrap_or_default();
-    all.into_iter().map(|it| (it.name, (it.value, it.version))).collect()
+    all.into_iter().map(|it| (it.name, (it.value, it.version))).collect_map()
 }
 
 impl CheckpointWatch {
@@ -68,7 +69,7 @@ impl CheckpointWatch {
         self.jobs = machine
             .jobs_with_checkpoints()
             .map(|job| (job.sequence, stored(machine, job.id)))
-            .collect();
+            .collect_map();
     }
 
     /// Follows one entry. `running` is the result of [`running_fences`] before the entry.

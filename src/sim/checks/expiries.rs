@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collections::CollectExt;
 use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;
 use crate::types::{Index, JobId, NodeId};
@@ -28,7 +29,7 @@ impl ExpiryWatch {
             let end = known.as_ref().and_then(|(_, ends)| ends.get(&key).copied());
             Some((key, end.unwrap_or(now + attempt.lease_ms)))
         });
-        self.0.insert(node, (life, ends.collect()));
+        self.0.insert(node, (life, ends.collect_map()));
     }
 
     /// Checks the leader of a cluster that has been able to commit since `stable_since`.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::collections::CollectExt;
 use crate::jobs::command::{Command, Event, StatusUpdate};
 use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
@@ -72,7 +73,7 @@ impl GroupWatch {
         let rules = machine
             .queues()
             .filter_map(|(name, it)| Some((name.clone(), it.rules.as_ref()?.per_group)));
-        *self = Self { rules: rules.collect(), ..Self::default() };
+        *self = Self { rules: rules.collect_map(), ..Self::default() };
     }
 
     /// Call this whenever a job may have changed its status.

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collections::CollectExt;
 use crate::jobs::command::{Command, Event, StatusUpdate};
 use crate::jobs::job::Status;
 use crate::jobs::lease::{LEASE_MS_MIN, Lease};
@@ -96,7 +97,7 @@ impl LeaseWatch {
 
     /// Adopts a machine's leases without checking them.
     pub(super) fn jump(&mut self, machine: &Machine) {
-        self.attempts = machine.leases().iter().map(|it| (it.fence, it.clone())).collect();
+        self.attempts = machine.leases().iter().map(|it| (it.fence, it.clone())).collect_map();
         self.checked_from = Fence::new(machine.applied_index().next(), 0);
         self.protected.retain(|fence, job| is_running(machine, *job, *fence));
     }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fastrand::Rng;
 
+use crate::collections::CollectExt;
 use crate::storage::disk::{Disk, DiskFile};
 
 /// The unit of atomic writes.
@@ -255,7 +256,7 @@ impl SimDisk {
         let state = &mut *state;
         let mut names = BTreeMap::new();
         let both = state.names.keys().chain(state.durable_names.keys());
-        let all: std::collections::BTreeSet<&String> = both.collect();
+        let all = both.collect_set();
         for name in all {
             let (now, before) = (state.names.get(name), state.durable_names.get(name));
             let same = now.zip(before).is_some_and(|(now, before)| Arc::ptr_eq(now, before));
@@ -281,7 +282,7 @@ impl SimDisk {
             content.cut(&mut Rng::with_seed(0), false);
             (name.clone(), Arc::new(Mutex::new(content)))
         };
-        let names: BTreeMap<String, Shared> = state.durable_names.iter().map(copy).collect();
+        let names = state.durable_names.iter().map(copy).collect_map();
         let durable_names = names.clone();
         Self(Arc::new(Mutex::new(State { names, durable_names, ..State::default() })))
     }

@@ -131,6 +131,7 @@ fn accepted(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collections::CollectExt;
 
     const ONE: JobId = JobId([1; 16]);
     const TWO: JobId = JobId([2; 16]);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     fn verdict(records: &[Record], jobs: &[(JobId, Seen)]) -> Result<(), String> {
-        let jobs = jobs.iter().copied().collect();
+        let jobs = jobs.iter().copied().collect_map();
         let (must_be_over, tells_assignments) = (true, true);
         check(records, End { jobs: &jobs, may_forget: false, must_be_over, tells_assignments })
     }

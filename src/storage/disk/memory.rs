@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::collections::CollectExt;
 use crate::storage::disk::{Disk, DiskFile};
 
 /// The unit of atomic writes.
@@ -114,7 +115,7 @@ struct State {
 impl State {
     /// Returns the names that a sync of the directory would change.
     fn changed_names(&self) -> Vec<String> {
-        let all: BTreeSet<&String> = self.names.keys().chain(self.durable_names.keys()).collect();
+        let all = self.names.keys().chain(self.durable_names.keys()).collect_set();
         all.into_iter()
             .filter(|name| self.names.get(*name) != self.durable_names.get(*name))
             .cloned()
@@ -182,7 +183,7 @@ impl Memory {
             .iter()
             .map(|(number, content)| (*number, Content::of(content.durable.clone())));
         let names = state.durable_names.clone();
-        Self::of(contents.collect(), names.clone(), names, state.next)
+        Self::of(contents.collect_map(), names.clone(), names, state.next)
     }
 
     /// Returns the directory after a power cut. Each unsynced sector and name survives at random.
@@ -194,7 +195,7 @@ impl Memory {
             .contents
             .iter()
             .map(|(number, content)| (*number, Content::of(content.torn(&mut rng))));
-        let contents = contents.collect();
+        let contents = contents.collect_map();
         let mut names = BTreeMap::new();
         for name in state.names.keys().chain(state.durable_names.keys()) {
             let side = if rng.bool() { &state.names } else { &state.durable_names };
@@ -368,7 +369,7 @@ impl Disk for Memory {
     fn list(&self) -> io::Result<Vec<String>> {
         let state = self.state();
         let outer = |name: &String| name.split('/').next().unwrap_or_default().to_owned();
-        let names: BTreeSet<String> = state.names.keys().map(outer).collect();
+        let names = state.names.keys().map(outer).collect_set();
         Ok(names.into_iter().collect())
     }
 

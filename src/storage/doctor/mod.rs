@@ -9,6 +9,7 @@ pub mod log_inspection;
 
 use std::collections::BTreeSet;
 
+use crate::collections;
 use crate::storage::disk::{Disk, DiskFile};
 pub use crate::storage::doctor::findings::{Finding, Kind};
 use crate::storage::doctor::log_inspection::{LogView, SegmentState, read_log};
@@ -184,7 +185,7 @@ pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
         report.snapshots.push(view);
         faults.extend(fault);
     }
-    report.snapshots.sort_by_key(|snapshot| snapshot.index);
+    collections::sort_by_key(&mut report.snapshots, |snapshot| snapshot.index);
     report.judge(disk, faults);
     Ok(Ok(report))
 }

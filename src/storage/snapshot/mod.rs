@@ -12,6 +12,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::collections;
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::{InRecord, Move, Shelf, Stored};
 use crate::raft::message::SnapshotMeta;
@@ -248,7 +249,7 @@ impl<D: Disk> Snapshots<D> {
                 }
             }
         }
-        known.sort_by_key(|file| file.meta.index);
+        collections::sort_by_key(&mut known, |file| file.meta.index);
         let state = State { known, doubtful, sending: VecDeque::new() };
         Ok(Self {
             disk: disk.clone(),
@@ -353,7 +354,7 @@ impl<D: Disk> Snapshots<D> {
             // The same file may have been received twice.
             state.known.retain(|known| known.id != file.id);
             state.known.push(file);
-            state.known.sort_by_key(|file| file.meta.index);
+            collections::sort_by_key(&mut state.known, |file| file.meta.index);
             let surplus = state.known.len().saturating_sub(KEPT);
             state.known.drain(..surplus).collect()
         };
@@ -566,7 +567,9 @@ impl<D: Disk> Snapshots<D> {
                     known.retain(|other| other.meta.index <= meta.index);
                     // A local and a received file may have the same index. Send peers the file that
                     // was just verified.
-                    known.sort_by_key(|other| snapshot.as_ref().is_ok_and(|it| it.id == other.id));
+                    collections::sort_by_key(known, |other| {
+                        snapshot.as_ref().is_ok_and(|it| it.id == other.id)
+                    });
                     return Ok(Some(meta));
                 }
                 Err(error @ SnapshotError::Damaged { .. }) => {
@@ -585,7 +588,7 @@ impl<D: Disk> Snapshots<D> {
         let mut all: Vec<_> =
             state.known.iter().map(|file| (file.meta.index, Ok(file.clone()))).collect();
         all.extend(state.doubtful.iter().map(|file| (file.index, Err(file.clone()))));
-        all.sort_by_key(|(index, _)| std::cmp::Reverse(*index));
+        collections::sort_by_key(&mut all, |(index, _)| std::cmp::Reverse(*index));
         all
     }
 

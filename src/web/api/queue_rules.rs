@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
+use crate::collections;
 use crate::format::number::Number;
 use crate::format::queue_rules;
 use crate::jobs::groups::GroupRuleChange;
@@ -110,7 +111,7 @@ impl RulesBody {
             queue.extend(change.map(|change| validated(key, change)).transpose()?);
         }
         // `false` clears both `paused` and `draining`, so apply it first.
-        queue.sort_by_key(|change| *change != QueueChange::Resume);
+        collections::sort_by_key(&mut queue, |change| *change != QueueChange::Resume);
         let mut per_group = Vec::new();
         for (key, change, ordered) in [
             ("limit_per_group", self.limit_per_group.map(limit), self.ordered == Some(true)),

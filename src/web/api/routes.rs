@@ -220,6 +220,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::collections::CollectExt;
 
     /// The schema names of the releases. Generated clients use them as type names.
     const RELEASED: &str = "Number Refusal Empty NewJob NewJobs Submitted Job Jobs Why Progress \
@@ -241,7 +242,7 @@ mod tests {
             let is_internal = name.contains("Shape") || name.contains("Body");
             assert!(!is_numbered && !is_internal, "name {name} with #[schemars(rename)]");
         }
-        let ids: BTreeSet<_> = ROUTES.iter().map(|route| route.id).collect();
+        let ids = ROUTES.iter().map(|route| route.id).collect_set();
         assert_eq!(ids.len(), ROUTES.len(), "two routes have the same operation id");
     }
 

@@ -8,6 +8,7 @@ pub(super) mod finding;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use crate::collections;
 use crate::msgpack::unpack::list;
 use crate::types::{Index, NodeId};
 use crate::wire::error::WireError;
@@ -44,7 +45,7 @@ impl Health {
             findings.insert(0, Finding::problem(kinds::NO_LEADER, None, cause, remedy));
         }
         findings.extend(status.nodes.iter().filter_map(|node| of_node(node, status.from_leader)));
-        findings.sort_by_key(|finding| !finding.is_problem);
+        collections::sort_by_key(&mut findings, |finding| !finding.is_problem);
         Self { status, findings }
     }
 

@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use clap::Args;
 use rustix::param::page_size;
 
+use crate::collections::CollectExt;
 use crate::format::variable::Variable;
 use crate::worker::guard::piped_variables::{ENV_PIPED, FLAG};
 use crate::worker::guard::spawn::ARGUMENT_PAGES_MAX;
@@ -202,7 +203,7 @@ impl Environment {
     /// Copies this process's environment, except private variables and those of an enclosing job.
     fn inherited() -> Self {
         let kept = env::vars_os().filter(|(name, _)| !is_private(name) && !is_job_specific(name));
-        Self { variables: kept.collect(), ..Self::default() }
+        Self { variables: kept.collect_map(), ..Self::default() }
     }
 
     /// Returns the search path for the program.

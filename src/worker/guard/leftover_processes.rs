@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Pid;
 
+use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::command_output::{End, Output};
@@ -33,7 +34,12 @@ impl Ended {
     /// Collects the live processes in `left`. A newly forked process still has its parent's name.
     fn living(left: &[Pid]) -> Self {
         let lives = |pid: &&Pid| proc::stat(**pid).is_some_and(|stat| !stat.zombie);
-        Self(left.iter().filter(lives).map(|pid| (pid.as_raw_pid(), proc::name_of(*pid))).collect())
+        Self(
+            left.iter()
+                .filter(lives)
+                .map(|pid| (pid.as_raw_pid(), proc::name_of(*pid)))
+                .collect_map(),
+        )
     }
 
     pub(super) fn is_nobody(&self) -> bool {
@@ -101,7 +107,7 @@ mod tests {
 
     #[test]
     fn long_process_list_is_truncated() {
-        let ended = |count| Ended((1..=count).map(|pid| (pid, "tee".into())).collect());
+        let ended = |count| Ended((1..=count).map(|pid| (pid, "tee".into())).collect_map());
         assert_eq!(ended(1).in_words(), "ended 1 process that it left behind: tee (1)");
         let many = ended(10).in_words();
         assert!(

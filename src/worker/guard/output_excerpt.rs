@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::collections;
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::terminal::surviving;
 
@@ -78,7 +79,7 @@ impl Excerpt {
         }
         let mut pieces = stdout.pieces(Stream::Stdout);
         pieces.extend(stderr.pieces(Stream::Stderr));
-        pieces.sort_by_key(|(turn, ..)| *turn);
+        collections::sort_by_key(&mut pieces, |(turn, ..)| *turn);
         let (mut output, mut spans) = (Vec::new(), Vec::new());
         for (_, span, bytes) in pieces {
             let start = output.len();

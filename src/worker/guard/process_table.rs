@@ -12,6 +12,7 @@ use rustix::process::{
 };
 
 use crate::client::worker_protocol::Overtime;
+use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::spawn::{self, PidSlot, Reaped};
@@ -402,7 +403,7 @@ impl ProcessTable {
         stop: impl Fn(&mut Command),
     ) {
         let orphans = self.orphans(children);
-        let groups: BTreeSet<i32> = orphans.iter().map(|(_, stat)| stat.group).collect();
+        let groups = orphans.iter().map(|(_, stat)| stat.group).collect_set();
         let fences: BTreeSet<Fence> =
             orphans.iter().filter_map(|(pid, _)| proc::fence_of(*pid)).collect();
         for (fence, command) in self.commands.iter_mut().filter(|(it, _)| selected.contains(it)) {
@@ -490,7 +491,7 @@ impl ProcessTable {
         // Check this first, because the kernel fills a slot without taking the lock.
         let starting = self.is_starting();
         let own = self.commands.values().filter_map(Command::first);
-        let own: BTreeSet<i32> = own.map(Pid::as_raw_pid).collect();
+        let own = own.map(Pid::as_raw_pid).collect_set();
         let mut orphans = Vec::new();
         for pid in children.iter().copied() {
             if own.contains(&pid.as_raw_pid()) {

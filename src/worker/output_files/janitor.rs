@@ -1,6 +1,5 @@
 //! Reads the output files in the worker's main process, and deletes those that must go.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use futures::FutureExt;
 use futures::future::RemoteHandle;
 
 use crate::client::client::{CallOptions, Client};
+use crate::collections::CollectExt;
 use crate::tasks;
 use crate::types::{Fence, JobId, WorkerId};
 use crate::wire::message::{Reply, Request};
@@ -146,7 +146,7 @@ async fn purge(
     if segments.is_empty() {
         return false;
     }
-    let all: BTreeSet<_> = segments.iter().map(|segment| (segment.job, segment.fence)).collect();
+    let all = segments.iter().map(|segment| (segment.job, segment.fence)).collect_set();
     let attempts: Vec<_> =
         all.into_iter().filter(|it| Some(*it) > *checked).take(CHECKED_MAX).collect();
     *checked = attempts.last().copied().filter(|_| attempts.len() == CHECKED_MAX);
@@ -154,7 +154,7 @@ async fn purge(
     if let Ok(Reply::UnusedOutputFiles(unused)) =
         client.call(request, CallOptions::timeout(TICK)).await
     {
-        let unused: BTreeSet<_> = unused.into_iter().collect();
+        let unused = unused.into_iter().collect_set();
         let segments = segments.into_iter().filter(move |it| unused.contains(&(it.job, it.fence)));
         tasks::spawn_blocking(move || segments.for_each(|segment| dir.remove(segment))).await;
     }

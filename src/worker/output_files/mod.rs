@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use janitor::{Janitor, OutputFiles};
 pub(super) use writer::{Budget, Writer};
 
+use crate::collections;
 use crate::types::{Fence, JobId};
 use crate::wire::output::relay::ANSWER_BYTES_MAX;
 
@@ -141,7 +142,7 @@ impl OutputDir {
             Some((file.modified().ok()?, segment, file.len().max(FILE_BYTES_MIN)))
         };
         let mut files: Vec<_> = self.list().into_iter().filter_map(measure).collect();
-        files.sort();
+        collections::sort_by(&mut files, Ord::cmp);
         let total: u64 = files.iter().map(|(.., bytes)| bytes).sum();
         let surplus = (total + wanted).saturating_sub(self.keep_bytes);
         let mut missing = surplus.max(self.disk_shortage(wanted)?);
@@ -165,7 +166,7 @@ impl OutputDir {
         }
         let mut own = self.list();
         own.retain(|segment| (segment.job, segment.fence) == (job, fence));
-        own.sort();
+        collections::sort_by(&mut own, Ord::cmp);
         own.into_iter().find_map(|segment| self.read_segment(segment, from).transpose()).transpose()
     }
 

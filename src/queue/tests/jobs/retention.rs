@@ -1,5 +1,6 @@
 //! Retention: which jobs are purged, when, and which ids are remembered.
 
+use crate::collections;
 use crate::jobs::command::{CancelOutcome, Command, Limits, SubmitOutcome, UpdateOutcome};
 use crate::jobs::job::{Serves, Status};
 use crate::jobs::queue_rules::{QueueChange, RULE_KEEPS_MS, Retain};
@@ -275,7 +276,7 @@ fn rules_keep_what_a_naive_model_keeps() {
                 1 => rig.restore(),
                 2 if !past.is_empty() => {
                     let picked = past.swap_remove(0);
-                    past.sort_by_key(|it| it.number);
+                    collections::sort_by_key(&mut past, |it| it.number);
                     rig.apply(Command::PurgeJob(vec![id(picked.number)]));
                 }
                 _ => {

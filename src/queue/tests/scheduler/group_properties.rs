@@ -1,9 +1,10 @@
 //! Invariants of groups, checked against models that know only the jobs and the commands.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
+use crate::collections::CollectExt;
 use crate::jobs::command::{Command, Event, Outcome};
 use crate::jobs::groups::{GroupRuleChange, GroupRules};
 use crate::jobs::job::Status;
@@ -190,7 +191,7 @@ proptest! {
 /// Orders jobs, given as (queue, group): the queue that started least recently goes first, then
 /// its group that started least recently, and then that group's oldest job.
 fn round_robin(jobs: &[(usize, usize)]) -> Vec<JobId> {
-    let mut left: BTreeSet<_> = (1..).zip(jobs.iter().copied()).collect();
+    let mut left = (1..).zip(jobs.iter().copied()).collect_set();
     let (mut queues, mut groups) = (BTreeMap::new(), BTreeMap::new());
     let mut order = Vec::new();
     while let Some(&(_, (queue, _))) = left.iter().min_by_key(|(_, it)| queues.get(&it.0)) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
+use crate::collections;
 use crate::jobs::command::{Command, Outcome, Pair, Stamped};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, Status};
@@ -219,7 +220,9 @@ fn oracle(
     let mut jobs: Vec<_> = views.iter().map(|view| machine.job(view.id).unwrap()).collect();
     jobs.retain(|job| !spoken_for.contains(&job.id));
     jobs.retain(|job| !job.is_held());
-    jobs.sort_by_key(|job| (std::cmp::Reverse(job.options().priority), job.sequence));
+    collections::sort_by_key(&mut jobs, |job| {
+        (std::cmp::Reverse(job.options().priority), job.sequence)
+    });
     let mut given: BTreeMap<QueueName, u64> = BTreeMap::new();
     for id in &spoken_for {
         *given.entry(machine.job(*id).unwrap().queue.clone()).or_default() += 1;

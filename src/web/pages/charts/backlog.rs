@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_std::future::timeout;
 
 use crate::clock;
+use crate::collections;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
 use crate::queue::machine::Machine;
@@ -88,7 +89,7 @@ impl Samples {
         let ready = counts.pending.saturating_sub(counts.held);
         self.all.add(now, Sample { pending: counts.pending, ready, wait_ms: longest });
 
-        queues.sort_by_key(|(_, queue)| Reverse(queue.counts.pending()));
+        collections::sort_by_key(&mut queues, |(_, queue)| Reverse(queue.counts.pending()));
         for (name, queue) in queues.into_iter().take(QUEUES_MAX) {
             self.track(name, queue.counts.pending() > 0, now);
         }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::collections;
 use crate::jobs::job::Status;
 use crate::jobs::terminal::{Colours, readable};
 use crate::queue::job::Job;
@@ -37,7 +38,7 @@ pub(crate) fn groups<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> 
     }
     let group = |((_, cause), (count, newest))| Group { cause, count, newest };
     let mut groups: Vec<Group<'a>> = groups.into_iter().map(group).collect();
-    groups.sort_by_key(|group| Reverse(group.count));
+    collections::sort_by_key(&mut groups, |group| Reverse(group.count));
     groups
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::collections::{self, CollectExt};
 use crate::jobs::job::Status;
 use crate::queue::job::Job;
 use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure};
@@ -35,7 +36,7 @@ pub(crate) fn outline<'a>(graph: &'a WorkflowGraph<'a>, origin: JobId) -> Vec<No
     for (row, groups) in rows.enumerate() {
         for group in groups {
             let inputs = group.iter().flat_map(|(_, stage)| &stage.after);
-            let after = inputs.filter_map(|at| *node_of.get(*at)?).collect();
+            let after = inputs.filter_map(|at| *node_of.get(*at)?).collect_set();
             for (at, _) in &group {
                 *node_of.get_mut(*at).expect("every stage has an entry") = Some(nodes.len());
             }
@@ -77,7 +78,7 @@ fn split<'a>(level: &[Numbered<'a>]) -> Vec<Vec<Numbered<'a>>> {
         rest = Some(single.split_off(ROW_NODES_MAX - 1));
     }
     // Following the order of the inputs avoids most crossing edges.
-    single.sort_by_key(|(at, stage)| (stage.after.last(), *at));
+    collections::sort_by_key(&mut single, |(at, stage)| (stage.after.last(), *at));
     single.into_iter().map(|stage| vec![stage]).chain(rest).collect()
 }
 
@@ -97,7 +98,7 @@ fn remove_implied_edges(nodes: &mut [Node<'_>]) {
     let mut ancestors: Vec<BTreeSet<usize>> = Vec::new();
     for node in nodes {
         let inherited = node.after.iter().filter_map(|at| ancestors.get(*at)).flatten();
-        let indirect: BTreeSet<usize> = inherited.copied().collect();
+        let indirect = inherited.copied().collect_set();
         node.after.retain(|at| !indirect.contains(at));
         ancestors.push(&indirect | &node.after);
     }

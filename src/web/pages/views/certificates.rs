@@ -3,6 +3,7 @@
 use futures::future::join_all;
 use maud::html;
 
+use crate::collections;
 use crate::net::shared::Ctx;
 use crate::transport::expiry::State;
 use crate::web::pages::views::health::Finding;
@@ -16,7 +17,7 @@ pub(super) async fn findings(ctx: &Ctx, status: &ClusterStatus) -> Vec<Finding> 
         async |node: &NodeStatus| (node.id, tls.peer_expiry(&ctx.names, &node.addr).await);
     let mut expiries = join_all(others.map(inspect)).await;
     expiries.push((ctx.config.node, Some(tls.expiry())));
-    expiries.sort_by_key(|(id, _)| *id);
+    collections::sort_by_key(&mut expiries, |(id, _)| *id);
     let now = (ctx.shared.wall)();
     let mut found = Vec::new();
     for (id, expiry) in expiries {

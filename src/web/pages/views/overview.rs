@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 
+use crate::collections;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::web::pages::charts::{BacklogHistory, Charts};
@@ -114,10 +115,12 @@ fn queues(seen: &Seen<'_>, frame: &Frame) -> Markup {
     let mut rest = seen.machine.queues();
     let mut busiest: Vec<_> = rest.by_ref().take(QUEUES_RANKED_MAX).collect();
     let has_more = busiest.len() > QUEUES_SHOWN;
-    busiest.sort_by_key(|(_, queue)| Reverse(queue.counts.pending() + queue.counts.running));
+    collections::sort_by_key(&mut busiest, |(_, queue)| {
+        Reverse(queue.counts.pending() + queue.counts.running)
+    });
     busiest.truncate(QUEUES_SHOWN);
     // The rows have buttons, so their order must not depend on the load.
-    busiest.sort_by_key(|(name, _)| *name);
+    collections::sort_by_key(&mut busiest, |(name, _)| *name);
     html! {
         section #queues {
             div .title {

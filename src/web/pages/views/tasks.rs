@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 
+use crate::collections;
 use crate::format::times;
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
@@ -38,9 +39,9 @@ fn body(seen: &Seen<'_>, frame: &Frame, (period, period_ms): Period) -> Markup {
     let since = Millis(frame.now.0.saturating_sub(period_ms));
     let sample = TaskSample::new(seen.machine, since, frame.now, Budget::PAGE);
     let mut tasks: Vec<_> = sample.tasks.iter().collect();
-    tasks.sort_by_key(|(_, task)| Reverse(task.counts.total()));
+    collections::sort_by_key(&mut tasks, |(_, task)| Reverse(task.counts.total()));
     tasks.truncate(SHOWN_MAX);
-    tasks.sort_by_key(|(name, _)| *name);
+    collections::sort_by_key(&mut tasks, |(name, _)| *name);
     html! {
         div .title {
             h1 { "Tasks" }

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::collections;
 use crate::format::lease::detached_counts;
 use crate::format::resources::free_in_words;
 use crate::jobs::intake::Intake;
@@ -27,7 +28,9 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
     let mut workers: Vec<&Worker> = seen.machine.workers().map(|worker| &**worker).collect();
     let detached = detached_counts(seen.machine.lease_views());
     // Keep the order stable, because the rows have buttons.
-    workers.sort_by_key(|it| it.state != WorkerState::Live && !detached.contains_key(&it.id));
+    collections::sort_by_key(&mut workers, |it| {
+        it.state != WorkerState::Live && !detached.contains_key(&it.id)
+    });
     let counts = seen.machine.counts();
     let has_resources = seen.machine.allocations().offers().next().is_some();
     let free = |worker: &Worker| {

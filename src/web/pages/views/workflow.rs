@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use maud::{Markup, html};
 
+use crate::collections;
 use crate::jobs::dependencies::workflow::{StatusCounts, WORKFLOW_JOBS_MAX};
 use crate::jobs::job::Status;
 use crate::jobs::reason::roughly;
@@ -62,7 +63,7 @@ impl Selection {
         let all = graph.stages.iter().filter(is_selected).flat_map(|stage| &stage.jobs).copied();
         let mut jobs: Vec<&Job> =
             all.filter(|job| self.status.is_none_or(|status| job.status == status)).collect();
-        jobs.sort_by_key(|job| urgency(job));
+        collections::sort_by_key(&mut jobs, |job| urgency(job));
         jobs
     }
 }

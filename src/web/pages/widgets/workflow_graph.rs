@@ -3,10 +3,9 @@
 //! The content security policy forbids inline styles, so the style sheet lays out each row, and
 //! this module repeats that calculation to place the edges.
 
-use std::collections::BTreeSet;
-
 use maud::{Markup, html};
 
+use crate::collections::CollectExt;
 use crate::jobs::job::Status;
 use crate::queue::job::Job;
 use crate::queue::query::workflow::status_counts;
@@ -60,7 +59,7 @@ fn slots(nodes: &[Node<'_>], row: usize) -> Vec<Slot> {
     let cards = nodes.iter().enumerate().filter(|(_, node)| node.row == row).map(|(at, _)| at);
     let awaited = nodes.iter().filter(|node| node.row > row).flat_map(|node| &node.after);
     let is_above = |at: &usize| nodes.get(*at).is_some_and(|node| node.row < row);
-    let lanes: BTreeSet<usize> = awaited.copied().filter(is_above).collect();
+    let lanes = awaited.copied().filter(is_above).collect_set();
     let total = cards.clone().count() * CARD_WIDTH + lanes.len() * LANE_WIDTH;
     let all = cards.map(|at| (at, false)).chain(lanes.into_iter().map(|at| (at, true)));
     let place = |start: &mut usize, (node, is_lane)| {
