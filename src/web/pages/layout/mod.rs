@@ -57,10 +57,17 @@ impl Content {
 /// Renders a page from this node's current state, or from the state at the index in `at`. The
 /// caller must already have consumed the page's other query parameters.
 pub(crate) async fn draw(
-    mut call: Call,
+    call: Call,
     tab: Tab,
     render: impl FnOnce(&Seen<'_>, &Frame) -> Result<Content, Refusal> + Send + 'static,
 ) -> Result<Response, Refusal> {
+    draw_boxed(call, tab, Box::new(render)).await
+}
+
+type Render = Box<dyn FnOnce(&Seen<'_>, &Frame) -> Result<Content, Refusal> + Send>;
+
+/// The body of [`draw`], which would otherwise be compiled once for each page.
+async fn draw_boxed(mut call: Call, tab: Tab, render: Render) -> Result<Response, Refusal> {
     let at = call.query.by("at", values::entry)?.map(Index);
     // The script adds this parameter to bypass proxy caches.
     let _part = call.query.text("part")?;
