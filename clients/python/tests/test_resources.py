@@ -19,6 +19,8 @@ class Options(unittest.TestCase):
             options = raftq.checked_options({"need": {"mem": text}})
             self.assertEqual(options, {"setup": {"need": {"mem": 1536 << 20}}})
         self.assertEqual(raftq._parse_amount("2GB"), 2_000_000_000)
+        self.assertEqual(raftq._checked_need("need", {"gpu_mem": "500m"}), {"gpu_mem": 500 << 20})
+        self.assertRaisesRegex(ValueError, "MiB", raftq._checked_need, "need", {"cpu": "500m"})
 
     def test_only_other_sizes_than_the_default_need_level_8(self):
         self.assertEqual(raftq.checked_options({"slots": 1, "need": {}}), {})

@@ -464,7 +464,12 @@ def _by_resource(option: str, value: object, convert: Callable[[str, str, object
 
 
 def _checked_need(option: str, value: object) -> Map:
-    return _by_resource(option, value, _checked_amount)
+    need = _by_resource(option, value, _checked_amount)
+    for name, amount in value.items() if isinstance(value, Mapping) else ():
+        if re.search(r"(cpu|core|gpu|thread)s?$", name) and str(amount).strip().endswith(("m", "M")):
+            raise ValueError(f"invalid {option} {name}={amount!r}: it would mean {need[name]}, because m stands for MiB. "
+                             "Write a whole number")
+    return need
 
 
 def _checked_resources(value: object) -> Map:
