@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, Union
 
 from ._errors import AttemptEnded
 from ._event_loop import CANCEL_CHECK_S
@@ -42,6 +42,20 @@ class Run:
             _current.reset(token)
 
 
+_Owner = Union["asyncio.Task[Any]", threading.Thread]
+
+
+def _caller() -> _Owner:
+    with contextlib.suppress(RuntimeError):  # No event loop is running.
+        if task := asyncio.current_task():
+            return task
+    return threading.current_thread()
+
+
+def _is_alive(owner: _Owner) -> bool:
+    return owner.is_alive() if isinstance(owner, threading.Thread) else not owner.done()
+
+
 def _tell(run: Run | None) -> None:
     while run:
         run.is_told, run = True, run.parent
@@ -55,6 +69,7 @@ class Scope:
         self._runs: list[Run] = []
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
+        self._loops: dict[str, _Owner] = {}  # by cursor: who may be in the middle of an item
         self._is_closed = False
         self._is_told = False  # whether `cancelled()` has returned true
 
@@ -104,6 +119,11 @@ class Scope:
             self._changed.notify_all()
             return run
 
+    def note_loop(self, cursor: str) -> None:
+        """Notes that the caller starts an item of a cursor's loop."""
+        with self._lock:
+            self._loops[cursor] = _caller()
+
     def end(self, run: Run) -> None:
         with self._lock:
             if run in self._runs:
@@ -116,16 +136,14 @@ class Scope:
 
     def yield_attempt(self) -> NoReturn:
         """Ends the attempt once its other steps have finished, which the exception could cancel."""
-        try:
-            asyncio.get_running_loop()  # Waiting would block those steps.
-        except RuntimeError:
-            while self._has_calls() and not self._context._is_cancelled():
-                time.sleep(CANCEL_CHECK_S)
+        if isinstance(_caller(), threading.Thread):  # Waiting in a coroutine would block them.
+            for seconds in self._pauses():
+                time.sleep(seconds)
         self._yield()
 
     async def ayield_attempt(self) -> NoReturn:
-        while self._has_calls() and not self._context._is_cancelled():
-            await asyncio.sleep(CANCEL_CHECK_S)
+        for seconds in self._pauses():
+            await asyncio.sleep(seconds)
         self._yield()
 
     def close(self) -> int:
@@ -146,6 +164,19 @@ class Scope:
             while any(run.is_saving for run in self._runs) and not context._is_overdue():
                 self._changed.wait(CANCEL_CHECK_S)
             return len(self._runs)
+
+    def _pauses(self) -> Iterator[float]:
+        """Lasts while steps are running. The other cursors have `kill_after` to reach a save,
+        because their loops may be over."""
+        context, caller = self._context, _caller()
+        deadline = time.monotonic() + context._kill_after
+        with self._lock:
+            self._loops = {name: it for name, it in self._loops.items() if it is not caller}
+        while not context._is_cancelled() and not context._has_yielded:
+            is_looping = any(map(_is_alive, list(self._loops.values())))
+            if not self._has_calls() and not (is_looping and time.monotonic() < deadline):
+                return
+            yield CANCEL_CHECK_S
 
     def _yield(self) -> NoReturn:
         if not self._context._has_returned:

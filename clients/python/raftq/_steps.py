@@ -89,7 +89,9 @@ class Ledger:
 
     def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
         codec = ValueCodec("cursor", name, hint_of_initial(initial) if hint is None else hint)
-        if saved := self._claim("cursor", name):
+        saved = self._claim("cursor", name)
+        self.scope.note_loop(name)
+        if saved:
             return Cursor(self, codec, codec.decode(saved["value"]), saved)
         return Cursor(self, codec, initial, {})
 
@@ -270,6 +272,7 @@ class Cursor(Generic[T]):
         If the worker is stopping, it then raises AttemptEnded, and another worker continues.
         """
         data, scope = self._codec.encode(value), self._ledger.scope
+        scope.note_loop(self._codec.name)
         run = scope.start_save()
         try:
             self._save(data)
@@ -281,6 +284,7 @@ class Cursor(Generic[T]):
     async def asave(self, value: T) -> None:
         """Like `save`, without blocking the event loop."""
         data, scope = self._codec.encode(value), self._ledger.scope
+        scope.note_loop(self._codec.name)
         run = scope.start_save()
         await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
         if scope.should_yield_after(run):

@@ -164,6 +164,17 @@ async def with_acursor(path: Path) -> None:
         await done.asave(number + 1)
 
 
+@app.task
+async def with_two_cursors(path: Path) -> None:
+    async def count() -> None:
+        ticks = await raftq.current().acursor("ticks", 0)
+        while not path.with_suffix(".go").exists():
+            await asyncio.sleep(0.05)
+            await ticks.asave(ticks.value + 1)
+
+    await asyncio.gather(count(), with_acursor(path))
+
+
 def nested(path: Path) -> None:
     job = raftq.current()
 
@@ -308,6 +319,7 @@ LOGGING_IN = everywhere(log_in, alog_in)
 FAILING_SIBLINGS = everywhere(sibling_fails, asibling_fails, cancels_a_thread, retries=1)
 LEAVING = everywhere(leaves_a_step, kill_after="100ms")
 RESUMING = everywhere(in_steps, in_asteps, with_cursor, with_acursor, nested)
+RESUMING.append(with_two_cursors)
 OUTLASTING = everywhere(outlasts_timeout, timeout="1s", retries=1)
 CLEANING = everywhere(cleans_up, acleans_up)
 RACING = everywhere(races, retries=1)

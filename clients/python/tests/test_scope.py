@@ -140,7 +140,7 @@ class Workers(ClusterCase):
         self.assertEqual((last_job.status, words(last_path)), ("completed", ["0", "1", "2"]))
         for task, path, job in started:
             self.assertEqual((job.status, words(path)), ("pending", ["0", "1"]), task.name)
-        self.worker("new")
+        self.worker("new", "--slots=1")
         for task, path, job in started:
             job.result(DEADLINE_S)
             self.assertEqual((job.info().attempt, words(path)), (1, ["0", "1", "2"]), task.name)

@@ -99,10 +99,9 @@ class InMemory(unittest.TestCase):
 
     def test_different_steps_cannot_have_the_same_id(self):
         task = self.with_id(tasks.invert)
-        for steps in task.map([1, 2]), raftq.gather(*(task.prepare(n).then(task) for n in (1, 1))):
+        other_inputs = raftq.gather(*(tasks.invert.prepare(1).then(task) for _ in range(2)))
+        for steps in task.map([1, 2]), task.prepare(1).then(task), other_inputs:
             self.assertRaisesRegex(ValueError, "same id", steps.submit)
-        steps = raftq.gather(*(tasks.invert.prepare(1).then(task) for _ in range(2)))
-        self.assertRaisesRegex(ValueError, "same id", steps.submit)
 
     def test_a_chain_can_exceed_the_recursion_limit(self):
         step = tasks.invert.options(delay="1h").prepare(1)
