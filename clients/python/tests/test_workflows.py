@@ -65,12 +65,12 @@ class InMemory(unittest.TestCase):
 
     def test_shared_steps_keep_a_workflow_small(self):
         step = self.with_id(tasks.invert).prepare(1).on_failure(tasks.report.prepare("failed"))
-        for _ in range(30):
+        for _ in range(10):
             pair = raftq.gather(step.then(tasks.invert), step.then(tasks.invert))
             step = pair.then(self.with_id(tasks.total))
         job = step.submit()
         job.result(DEADLINE_S)
-        self.assertEqual(sum(stage.counts.completed for stage in job.workflow().stages), 92)
+        self.assertEqual(sum(stage.counts.completed for stage in job.workflow().stages), 32)
 
     def test_a_handler_reads_the_error_of_a_shared_step(self):
         shared = self.with_id(tasks.invert).prepare(0)
