@@ -5,7 +5,6 @@
 //! decisions, and use `connection` for I/O.
 
 mod admin;
-mod batch;
 mod batch_cancel;
 pub mod blocking;
 pub(crate) mod bulk;
@@ -33,6 +32,7 @@ pub mod output;
 pub(crate) mod poll_interval;
 pub mod reads;
 mod resources;
+mod submit;
 #[cfg(feature = "json")]
 pub(crate) mod task;
 pub(crate) mod wait;

@@ -1,0 +1,3 @@
+//! Submits of many jobs.
+
+mod batch;
