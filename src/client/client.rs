@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::{Either, join_all};
 
 use crate::client::call::driver;
 use crate::client::call::known_nodes::{Addr, Cluster, SEEDS_MAX, is_addr};
@@ -20,6 +20,7 @@ use crate::client::error::{Error, Story};
 use crate::client::job::Job;
 use crate::client::moment::Moment;
 use crate::client::poll_interval::PollInterval;
+use crate::client::submit::order::{Key, SubmitOrder};
 use crate::client::wait::{Poll, Waiting};
 use crate::jobs::access::{Pass, Secret};
 use crate::jobs::bulk::Action;
@@ -68,6 +69,8 @@ pub struct Client {
     /// The identity and permissions of the caller, when this client acts on a caller's behalf.
     /// Without a pass, only the nodes check permissions.
     pass: Option<Arc<Pass>>,
+    /// `None` with a pass, because the requests of a node's callers are independent.
+    pub(super) order: Option<Arc<SubmitOrder>>,
 }
 
 /// A builder for a [`Client`].
@@ -242,7 +245,8 @@ impl Builder {
         let Self { names, agent, token, tls, local_auth, connect_timeout, .. } = self;
         let settings = Settings { names, agent, token, tls, local_auth, connect_timeout };
         let pool = Pool::new(cluster, Arc::new(settings));
-        Ok(Client { pool, request_timeout: self.request_timeout, pass: None })
+        let order = Some(Arc::default());
+        Ok(Client { pool, request_timeout: self.request_timeout, pass: None, order })
     }
 }
 
@@ -268,10 +272,20 @@ impl Client {
     ///
     /// `created: false` means that the job already existed, possibly because this call retried.
     ///
+    /// Within a group or unique key, the submits of a client and its clones take effect in the
+    /// order in which they are first polled, unless one is dropped or has an unknown outcome.
+    ///
     /// # Errors
     /// [`Error::Unknown`] contains the job's id. It is safe to submit the job again with that id.
     pub async fn submit(&self, job: impl Into<Job>) -> Result<Submitted, Error> {
-        let call = self.ask(Request::SubmitJob(job.into().into_new()?));
+        let call = {
+            let job = job.into().into_new()?;
+            let keys = Key::of([&job]);
+            match self.order.as_ref().filter(|_| !keys.is_empty()) {
+                Some(order) => Either::Left(self.submit_in_order(order, keys, job)),
+                None => Either::Right(self.ask(Request::SubmitJob(job))),
+            }
+        };
         let Reply::Submitted(submitted) = call.await? else { return Err(misplaced()) };
         Ok(submitted)
     }
@@ -644,13 +658,13 @@ impl Client {
     /// Returns a client for the same cluster with its own connections.
     pub(crate) fn sibling(&self) -> Self {
         let (request_timeout, pass) = (self.request_timeout, self.pass.clone());
-        Self { pool: self.pool.sibling(), request_timeout, pass }
+        Self { pool: self.pool.sibling(), request_timeout, pass, order: self.order.clone() }
     }
 
     /// Returns a client that acts for the holder of `pass`. Both clients share their connections.
     #[cfg(feature = "server")]
     pub(crate) fn with_pass(&self, pass: &Arc<Pass>) -> Self {
-        Self { pass: Some(Arc::clone(pass)), ..self.clone() }
+        Self { pass: Some(Arc::clone(pass)), order: None, ..self.clone() }
     }
 
     /// Sends a request to one node without retrying. The error is a message for display.

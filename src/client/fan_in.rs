@@ -7,6 +7,7 @@ use crate::client::client::Client;
 use crate::client::error::{Error, Story, name_jobs};
 use crate::client::job::{Job, new_id};
 use crate::client::json::TASK;
+use crate::client::submit::order::Key;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed};
 use crate::jobs::job::NewJob;
 use crate::tasks;
@@ -68,6 +69,11 @@ impl Client {
         callback: Job,
     ) -> Result<SubmittedFanIn, Error> {
         let plan = Plan::new(jobs.into_iter().collect(), callback)?;
+        let (client, keys) = (self.clone(), Key::of(&plan.jobs));
+        self.in_order(keys, async move { client.send_fan_in(plan).await }).await
+    }
+
+    async fn send_fan_in(&self, plan: Plan) -> Result<SubmittedFanIn, Error> {
         let mut accepted = Vec::new();
         let Err(error) = plan.send(self, &mut accepted).await else { return Ok(plan.ids) };
         // A job with a given id stays: a repeated submit would otherwise find it cancelled.
@@ -128,7 +134,7 @@ impl Plan {
         let mut rest = self.jobs.as_slice();
         while !rest.is_empty() {
             let (part, later) = rest.split_at(part_len(rest));
-            let results = client.submit_atomic(part.to_vec()).await;
+            let results = client.send_atomic(part.to_vec()).await;
             if !results.as_ref().is_err_and(Error::is_definite) {
                 accepted.extend(part.iter().map(|job| job.id));
             }

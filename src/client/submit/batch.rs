@@ -1,5 +1,6 @@
 //! Submits many jobs, either split into ordered requests or atomically in one.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use crate::client::client::{CallOptions, Client, misplaced};
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::job::Job;
+use crate::client::submit::order::Key;
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
 use crate::wire::message::{
@@ -17,7 +19,7 @@ use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
 /// Maximum request size for [`Client::submit_batch`], unless a single job is larger. The size is a
 /// quarter of a node's limit, so that a large request does not hold up other requests.
-const BATCH_BYTES: usize = 512 << 10;
+pub(super) const BATCH_BYTES: usize = 512 << 10;
 
 /// Minimum pause before temporarily rejected jobs are resent. A node may request a longer pause.
 const ITEMS_PAUSE: Duration = Duration::from_millis(50);
@@ -38,16 +40,31 @@ impl Client {
         &self,
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
-        self.submit_batch_part(jobs, &mut RejectedGroups::new()).await
+        let (valid, results) = validate(jobs.into_iter());
+        let (client, keys) = (self.clone(), Key::of(valid.iter().map(|(_, job)| job)));
+        let submit =
+            async move { client.send_batch(valid, results, &mut RejectedGroups::new()).await };
+        self.in_order(keys, submit).await
     }
 
     /// Like [`Client::submit_batch`], for one part of a longer batch. All parts share `rejected`.
+    /// It does not wait for concurrent submits.
+    #[cfg(feature = "server")]
     pub(crate) async fn submit_batch_part<J: Into<Job>>(
         &self,
         jobs: impl IntoIterator<Item = J>,
         rejected: &mut RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
-        let (valid, mut results) = validate(jobs.into_iter());
+        let (valid, results) = validate(jobs.into_iter());
+        self.send_batch(valid, results, rejected).await
+    }
+
+    async fn send_batch(
+        &self,
+        valid: Vec<(usize, NewJob)>,
+        mut results: Results,
+        rejected: &mut RejectedGroups<Refusal>,
+    ) -> Result<Results, Error> {
         let mut first_error = None;
         let mut any_succeeded = valid.is_empty();
         for mut chunk in chunks(valid) {
@@ -92,6 +109,15 @@ impl Client {
     ) -> Result<Vec<Submitted>, Error> {
         let jobs = jobs.into_iter().map(|job| job.into().into_new());
         let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
+        let (client, keys) = (self.clone(), Key::of(&jobs));
+        self.in_order(keys, async move { client.send_atomic(jobs).await }).await
+    }
+
+    /// Like [`Client::submit_atomic`], but does not wait for concurrent submits.
+    pub(in crate::client) async fn send_atomic(
+        &self,
+        jobs: Vec<NewJob>,
+    ) -> Result<Vec<Submitted>, Error> {
         let count = jobs.len();
         let request = Request::SubmitAtomic(jobs);
         let bytes = request.to_frame(0).body.len();
@@ -145,7 +171,7 @@ impl Client {
             let mut pause = ITEMS_PAUSE;
             let mut again = Vec::new();
             let Request::SubmitBatch(jobs) = &*request else { unreachable!("it was built above") };
-            for ((at, job), result) in places.into_iter().zip(jobs).zip(answered) {
+            for ((at, job), result) in places.iter().copied().zip(jobs).zip(answered) {
                 if let Err(refusal) = &result
                     && (refusal.is_retryable() || refusal.unknown)
                 {
@@ -157,6 +183,7 @@ impl Client {
                     *place = keep_unknown(place, result);
                 }
             }
+            drop_overtaken(&mut again, places.iter().copied().zip(jobs), results);
             let next = clock::now().after(pause);
             if again.is_empty() || next >= deadline {
                 return Ok(());
@@ -183,6 +210,22 @@ fn validate<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)
         }));
     }
     (valid, results)
+}
+
+/// Removes the rejected jobs whose unique key a later job has taken, because a resent job could
+/// replace that job.
+fn drop_overtaken<'a>(
+    again: &mut Vec<(usize, NewJob)>,
+    sent: impl Iterator<Item = (usize, &'a NewJob)>,
+    results: &[Result<Submitted, Refusal>],
+) {
+    if again.is_empty() {
+        return;
+    }
+    let accepted = sent.filter(|(at, _)| results.get(*at).is_some_and(Result::is_ok));
+    let last: BTreeMap<Key, usize> =
+        accepted.filter_map(|(at, job)| Some((Key::unique(job)?, at))).collect();
+    again.retain(|(at, job)| Key::unique(job).and_then(|key| last.get(&key)) < Some(at));
 }
 
 fn has_group(job: &NewJob) -> bool {

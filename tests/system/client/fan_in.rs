@@ -20,7 +20,7 @@ fn client(address: &str) -> Client {
     Client::builder().seeds([address]).build().unwrap()
 }
 
-fn start(name: &str) -> (Cluster, Client) {
+pub(super) fn start(name: &str) -> (Cluster, Client) {
     let cluster = Cluster::start(name, 1, &["--slots", "0"]);
     until("the newest level", || (cluster.status()?["level"] == Level::NEWEST.0).then_some(()));
     let client = client(cluster.addr(1));

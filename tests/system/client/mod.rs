@@ -4,4 +4,5 @@ mod calls;
 mod examples;
 mod fan_in;
 mod merging;
+mod submit_order;
 mod worker;
