@@ -4,6 +4,8 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::channel::oneshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -13,6 +15,7 @@ use crate::client::json::{decode, encode};
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::ledger::Ledger;
+use crate::client::worker::scope::{Unfinished, Work};
 use crate::jobs::checkpoints::limits::{name_fault, totals_fault, used_twice};
 use crate::jobs::checkpoints::{
     Checkpoint, CheckpointKind, CheckpointWrite, Operation, other_kind,
@@ -49,7 +52,11 @@ impl Context {
     /// the value as it is decoded from JSON. An error is not saved. Requires cluster level 8.
     ///
     /// A step runs **at least once**: if the worker dies before the save, the step runs again. A
-    /// blocking handler can call this through any `block_on`.
+    /// blocking handler can call this through any `block_on`. A stopping worker starts no further
+    /// step, and requeues the job once its running steps are saved.
+    ///
+    /// Dropping this future drops `work`, so run parallel steps with `join!`, not `try_join!`. The
+    /// result of finished work is still saved, and a second call with the name returns it.
     ///
     /// ```
     /// use raftq::{Context, Failure};
@@ -67,7 +74,7 @@ impl Context {
     /// # Errors
     /// The error of `work`. A final failure if the name is invalid or was already used in this
     /// attempt, if the value exceeds a limit, or if it does not match `T`. An ordinary failure if
-    /// the attempt was abandoned. While the cluster is unavailable, the call waits.
+    /// the attempt has ended. While the cluster is unavailable, the call waits.
     pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Failure>
     where
         T: Serialize + DeserializeOwned,
@@ -79,15 +86,19 @@ impl Context {
             claim.keep();
             return decoded(name, &saved.value);
         }
-        let started = clock::now();
-        let value = encoded(name, &work().await.map_err(Into::into)?)?;
-        let duration_ms = Some(clock::now().0.saturating_sub(started.0));
-        // A value that no later attempt could read must not be saved.
-        drop(decoded::<T>(name, &value)?);
-        // From here on the step may be saved, even if this future is dropped.
+        let running = self.begin(Work::Step).await?;
+        let work = async move {
+            let value = encoded(name, &work().await.map_err(Into::into)?)?;
+            // A value that no later attempt could read must not be saved.
+            decoded::<T>(name, &value).map(|_| value.clone())
+        };
+        let value = self.run_step(name, work).await;
+        drop(running);
+        if self.scope().is_last_step() {
+            return Err(self.hold_back().await);
+        }
+        let value = value?;
         claim.keep();
-        let write = self.write(Operation::SaveStep, name, value.clone());
-        self.save(CheckpointWrite { duration_ms, ..write }).await?;
         decoded(name, &value)
     }
 
@@ -111,12 +122,45 @@ impl Context {
         T: Serialize + DeserializeOwned,
     {
         let (claim, saved) = self.claim(CheckpointKind::Cursor, name).await?;
+        let iteration = Some(self.begin(Work::Iteration).await?);
         claim.keep();
         let (value, version) = match saved {
             Some(saved) => (decoded(name, &saved.value)?, saved.version),
             None => (initial, 0),
         };
-        Ok(Cursor { context: self.clone(), name: name.into(), value, version })
+        Ok(Cursor { context: self.clone(), name: name.into(), value, version, iteration })
+    }
+
+    /// Runs the work of a step, and saves its value.
+    async fn run_step(
+        &self,
+        name: &str,
+        work: impl Future<Output = Result<Bytes, Failure>>,
+    ) -> Result<Bytes, Failure> {
+        let started = clock::now();
+        let value = self.scope().run_step(work).await.ok_or_else(attempt_ended)??;
+        let duration_ms = Some(clock::now().0.saturating_sub(started.0));
+        let write = self.write(Operation::SaveStep, name, value.clone());
+        self.save(CheckpointWrite { duration_ms, ..write }).await?;
+        Ok(value)
+    }
+
+    /// Counts work as unfinished, unless the attempt must end before it.
+    async fn begin(&self, work: Work) -> Result<Unfinished, Failure> {
+        let unfinished = self.scope().begin(work).filter(|_| !self.is_over());
+        match unfinished {
+            Some(unfinished) => Ok(unfinished),
+            None => Err(self.hold_back().await),
+        }
+    }
+
+    /// Waits until an async handler has been dropped, and returns the error for any other caller.
+    async fn hold_back(&self) -> Failure {
+        self.scope().hold_back().await;
+        if self.scope().is_paused() {
+            self.mark_taken_away();
+        }
+        attempt_ended()
     }
 
     /// Marks a name as used, and returns what an earlier attempt has saved under it.
@@ -128,14 +172,24 @@ impl Context {
         if let Some(fault) = name_fault(name) {
             return Err(Failure::final_(fault));
         }
+        if self.is_over() {
+            return Err(self.hold_back().await);
+        }
         let ledger = self.ledger();
+        // An earlier call may have been dropped during its save.
+        let saving = ledger.state().saving.get(name).cloned();
+        if let Some(saving) = saving {
+            let (Ok(()) | Err(oneshot::Canceled)) = saving.await;
+        }
         // On a slow link, a response with all checkpoints would time out again and again.
         if self.has_checkpoints() {
             let (id, fence, name) = (self.id(), Some(self.fence()), Some(name.into()));
             ledger.load(self.ask(Request::ReadCheckpoints { id, fence, name }).await?);
         }
-        self.check_not_abandoned()?;
         let mut state = ledger.state();
+        if state.used.is_empty() {
+            self.announce_steps();
+        }
         let saved = state.saved.get(name).cloned();
         if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != kind) {
             return Err(Failure::final_(other_kind(saved)));
@@ -153,10 +207,28 @@ impl Context {
         }
     }
 
+    /// Saves a value, even if this future is dropped.
     async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
         if let Some(fault) = write.fault().or_else(|| self.fault_in_test(&write)) {
             return Err(Failure::final_(fault));
         }
+        if self.scope().is_notified() {
+            return Err(attempt_ended());
+        }
+        let InputSource::Cluster(_) = self.source() else { return self.send(write).await };
+        let (context, unfinished) = (self.clone(), self.scope().begin_save());
+        let (name, (in_flight, saving)) = (write.name.to_string(), oneshot::channel());
+        self.ledger().state().saving.insert(name.clone(), saving.shared());
+        let save = async move {
+            let result = context.send(write).await;
+            context.ledger().state().saving.remove(&name);
+            drop((context, in_flight, unfinished));
+            result
+        };
+        tasks::spawn(save).await
+    }
+
+    async fn send(&self, write: CheckpointWrite) -> Result<(), Failure> {
         self.ask(Request::WriteCheckpoint(Box::new(write.clone()))).await?;
         let CheckpointWrite { operation, name, value, version, duration_ms, fence, .. } = write;
         let (kind, attempt, saved_ms) = (operation.kind(), self.attempt(), Millis(0));
@@ -178,11 +250,13 @@ impl Context {
         totals_fault(&write.name, others.count() + 1, bytes + write.value.len())
     }
 
-    /// Repeats a request until the cluster decides it, or the attempt is abandoned.
+    /// Repeats a request until the cluster decides it, or the attempt has ended.
     async fn ask(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
         let mut has_warned = false;
         loop {
-            self.check_not_abandoned()?;
+            if !self.may_save() {
+                return Err(attempt_ended());
+            }
             let InputSource::Cluster(client) = self.source() else { return Ok(Vec::new()) };
             let error = match client.ask_checkpoints(request.clone()).await {
                 Ok(checkpoints) => return Ok(checkpoints),
@@ -201,13 +275,6 @@ impl Context {
             tasks::sleep(RETRY_PAUSE).await;
         }
     }
-
-    fn check_not_abandoned(&self) -> Result<(), Failure> {
-        match self.is_abandoned() {
-            true => Err(Failure::new("the attempt was abandoned, so it runs and saves no step")),
-            false => Ok(()),
-        }
-    }
 }
 
 /// A position in a loop that outlives the attempt. See [`Context::cursor`].
@@ -218,6 +285,8 @@ pub struct Cursor<T> {
     name: String,
     value: T,
     version: u64,
+    /// The work since the last save.
+    iteration: Option<Unfinished>,
 }
 
 impl<T: Serialize + DeserializeOwned> Cursor<T> {
@@ -226,7 +295,8 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
         &self.value
     }
 
-    /// Replaces the value, and returns once a majority of the nodes has it on disk.
+    /// Replaces the value, and returns once a majority of the nodes has it on disk. A stopping
+    /// worker ends the attempt after the save.
     ///
     /// # Errors
     /// As for [`Context::step`].
@@ -237,9 +307,14 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
         self.version = self.version.saturating_add(1);
         let write = self.context.write(Operation::SaveCursor, &self.name, bytes);
         self.context.save(CheckpointWrite { version: self.version, ..write }).await?;
-        self.value = value;
+        (self.value, self.iteration) = (value, None);
+        self.iteration = Some(self.context.begin(Work::Iteration).await?);
         Ok(())
     }
+}
+
+fn attempt_ended() -> Failure {
+    Failure::new("the attempt has ended or was abandoned, so it runs and saves no step")
 }
 
 fn encoded<T: Serialize>(name: &str, value: &T) -> Result<Bytes, Failure> {

@@ -13,6 +13,7 @@ use crate::client::moment::Moment;
 use crate::client::worker::job_log::JobLog;
 #[cfg(feature = "json")]
 use crate::client::worker::ledger::Ledger;
+use crate::client::worker::scope::Scope;
 use crate::client::worker_protocol::Overtime;
 use crate::jobs::command_setup::{JobDetails, KILL_AFTER_MS_DEFAULT};
 use crate::jobs::cron::CronOrigin;
@@ -72,6 +73,8 @@ pub(crate) struct PendingUpdates {
     pub(crate) progress: Option<(u8, String)>,
     /// The sum of the requested timeout extensions.
     pub(crate) more: Duration,
+    /// The handler has used a step or a cursor.
+    pub(crate) has_steps: bool,
 }
 
 /// The worker's lease deadline. After a process freeze or a host suspend, a handler may resume
@@ -103,6 +106,7 @@ struct SharedState {
     over: Shared<oneshot::Receiver<()>>,
     /// The numeric code of an [`Abandoned`] reason, or 0 if the attempt was not abandoned.
     abandoned: AtomicU8,
+    scope: Arc<Scope>,
     lease: Lease,
     /// How long the attempt may outlive the worker's lease.
     overtime_ms: AtomicU64,
@@ -121,6 +125,17 @@ impl SharedState {
     fn abandon(&self, why: Abandoned) {
         let (is_new, not) = (Ordering::AcqRel, Ordering::Acquire);
         let _was_before = self.abandoned.compare_exchange(0, why.code(), is_new, not).is_err();
+    }
+
+    fn is_lease_over(&self) -> bool {
+        self.lease.is_over(self.overtime_ms.load(Ordering::Acquire))
+    }
+
+    fn abandonment(&self) -> Option<Abandoned> {
+        if self.is_lease_over() {
+            self.abandon(Abandoned::TakenAway);
+        }
+        Abandoned::from_code(self.abandoned.load(Ordering::Acquire))
     }
 
     fn prolong(&self, lease_ms: Option<u64>) {
@@ -225,7 +240,15 @@ impl ContextHandle {
 
     /// Abandons the attempt, so that the handler's result is ignored. The first reason is kept.
     pub(crate) fn let_go(&self, why: Abandoned) {
+        self.state.scope.abandon();
         self.state.abandon(why);
+    }
+
+    /// Ends the attempt between steps, unless its job could not resume.
+    pub(super) fn stop(&self) {
+        if !self.state.details.at_most_once {
+            self.state.scope.stop();
+        }
     }
 }
 
@@ -238,6 +261,7 @@ impl Context {
         wake: mpsc::Sender<()>,
     ) -> (Self, ContextHandle) {
         let (sender, over) = oneshot::channel();
+        let kill_after_ms = assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms);
         let state = Arc::new(SharedState {
             id: assignment.id,
             queue: assignment.queue.clone(),
@@ -248,9 +272,12 @@ impl Context {
             inputs,
             over: over.shared(),
             abandoned: AtomicU8::new(0),
+            scope: Scope::new(Duration::from_millis(
+                kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT),
+            )),
             lease,
             overtime_ms: AtomicU64::new(0),
-            kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
+            kill_after_ms,
             said: Mutex::new((PendingUpdates::default(), wake)),
             log: Arc::default(),
             executions: Arc::default(),
@@ -259,6 +286,10 @@ impl Context {
         });
         state.prolong(state.details.lease_ms);
         (Self { state: Arc::clone(&state) }, ContextHandle { state, _over: sender })
+    }
+
+    pub(super) fn scope(&self) -> &Arc<Scope> {
+        &self.state.scope
     }
 
     pub(super) fn execution(&self) -> Execution {
@@ -299,6 +330,15 @@ impl Context {
             return self.retries();
         }
         self.state.details.retries_left
+    }
+
+    /// Returns the number of attempts since the last known progress, including this one.
+    pub(super) fn attempts_without_progress(&self) -> u32 {
+        #[cfg(feature = "json")]
+        if let Some(first) = self.state.ledger.last_progress(self.attempt()) {
+            return self.attempt().saturating_sub(first).saturating_add(1);
+        }
+        self.attempt()
     }
 
     pub(super) fn is_at_most_once(&self) -> bool {
@@ -405,7 +445,8 @@ impl Context {
     /// Returns `true` if the attempt was abandoned, in which case its result will be ignored.
     ///
     /// An async handler is dropped when its attempt is abandoned. A blocking handler should check
-    /// this periodically and return.
+    /// this periodically and return. A step that gets `true` is not saved, because its work may
+    /// have ended early. After `true` outside a step, no step or cursor is saved.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.why_abandoned().is_some()
@@ -414,16 +455,13 @@ impl Context {
     /// Returns why the attempt was abandoned, or `None` if it was not.
     #[must_use]
     pub fn why_abandoned(&self) -> Option<Abandoned> {
-        if self.state.lease.is_over(self.state.overtime_ms.load(Ordering::Acquire)) {
-            self.state.abandon(Abandoned::TakenAway);
-        }
-        Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire))
+        self.state.abandonment().inspect(|_| self.state.scope.notify())
     }
 
     /// Returns `true` if the job was cancelled. A worker learns of this within about a second.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
-        self.why_abandoned() == Some(Abandoned::Cancelled)
+        self.state.abandonment() == Some(Abandoned::Cancelled) && self.is_abandoned()
     }
 
     /// Waits until the attempt is abandoned, and returns the reason.
@@ -441,6 +479,25 @@ impl Context {
 impl Context {
     pub(super) fn ledger(&self) -> &Ledger {
         &self.state.ledger
+    }
+
+    /// Like [`Context::is_abandoned`], but the handler does not count as notified.
+    pub(super) fn is_over(&self) -> bool {
+        self.state.abandonment().is_some()
+    }
+
+    pub(super) fn may_save(&self) -> bool {
+        !self.state.scope.is_closed() && !self.state.is_lease_over()
+    }
+
+    /// Marks an attempt that ends between steps as abandoned, before its worker does.
+    pub(super) fn mark_taken_away(&self) {
+        self.state.abandon(Abandoned::TakenAway);
+    }
+
+    /// Tells the worker that a shutdown may have to wait for a step.
+    pub(super) fn announce_steps(&self) {
+        self.state.say(|said| said.has_steps = true);
     }
 
     pub(super) fn has_checkpoints(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::pin;
+use std::time::Duration;
 
 use async_std::task;
 use futures::channel::{mpsc, oneshot};
@@ -9,7 +10,11 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use crate::client::clock;
 use crate::tasks;
+
+/// After a turn this long, the runtime gets control, because it may have a signal to deliver.
+const LONG_TURN: Duration = Duration::from_millis(10);
 
 /// One attempt of a handler, including the delivery of its result.
 pub(super) type Attempt = BoxFuture<'static, ()>;
@@ -42,14 +47,19 @@ pub(super) async fn run<T: Send + 'static>(
     let mut shutdown = pin!(shutdown.map(|()| drop(stop)).fuse());
     let mut running = FuturesUnordered::new();
     loop {
+        let began = clock::now();
+        // Attempts start one at a time, so that a shutdown can come between any two.
         futures::select_biased! {
             () = shutdown => {}
             report = protocol => return report,
+            () = running.select_next_some() => {}
             attempt = attempts.select_next_some() => match &spawner {
                 Some(spawn) => spawn(attempt),
                 None => running.push(attempt),
             },
-            () = running.select_next_some() => {}
+        }
+        if clock::now().since(began) >= LONG_TURN {
+            task::yield_now().await;
         }
     }
 }

@@ -42,13 +42,14 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub struct Failure {
     message: String,
     next: NextStep,
+    counts: bool,
 }
 
 impl Failure {
     /// Creates an ordinary failure. The job is retried if it has retries left.
     #[must_use]
     pub fn new(error: impl Into<BoxError>) -> Self {
-        Self { message: redact(&with_causes(&*error.into())), next: NextStep::Usual }
+        Self { message: redact(&with_causes(&*error.into())), next: NextStep::Usual, counts: false }
     }
 
     /// Fails the job now, even if it has retries left.
@@ -69,6 +70,23 @@ impl Failure {
     #[must_use]
     pub fn hold_group(delay: Duration, error: impl Into<BoxError>) -> Self {
         Self::delayed(delay, true, error)
+    }
+
+    /// Limits a delayed retry by the job's `retries`: once they are used up, the job fails instead.
+    /// Every attempt since the last saved step counts, even one before a manual retry.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// let failure = raftq::Failure::retry_after(Duration::from_secs(60), "status 503").counts();
+    /// ```
+    #[must_use]
+    pub fn counts(self) -> Self {
+        Self { counts: self.next.retry_after_ms().is_some(), ..self }
+    }
+
+    /// Applies [`Failure::counts`]. The cluster cannot, because it treats every delay as free.
+    pub(super) fn in_attempt(self, attempt: u32, retries: u32) -> Self {
+        if self.counts && attempt > retries { Self { next: NextStep::Final, ..self } } else { self }
     }
 
     fn delayed(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {

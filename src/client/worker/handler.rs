@@ -45,7 +45,7 @@ where
                 .catch_unwind()
                 .map(move |result| match result {
                     Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
-                    Ok(Err(error)) => verdict(Err(error.into_failure())),
+                    Ok(Err(error)) => verdict(Err(failure(error, &log))),
                     Err(panic) => verdict(Err(panicked(panic.as_ref(), &log))),
                 })
                 .boxed(),
@@ -73,7 +73,7 @@ where
             let running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
-                Ok(Err(error)) => verdict(Err(error.into_failure())),
+                Ok(Err(error)) => verdict(Err(failure(error, &running))),
                 Err(panic) => verdict(Err(panicked(panic.as_ref(), &running))),
             }
         })
@@ -81,31 +81,37 @@ where
     })
 }
 
+/// Runs an attempt, including its unfinished steps. The result is `None` if it was interrupted.
 pub(crate) fn run(
     handlers: &Handlers,
     context: Context,
     assignment: Assignment,
-) -> BoxFuture<'static, Ended> {
+) -> BoxFuture<'static, Option<Ended>> {
     let why = match (handlers.get(&assignment.queue), assignment.body) {
         (Some(handler), Body::Payload(payload)) => {
             // Defer the call, so that all of the handler runs on the application's runtime.
             let handler = Arc::clone(handler);
             return async move {
-                let (mut verdict, next) = handler(context.clone(), payload).await;
+                let handling = async { handler(context.clone(), payload).await };
+                let (mut verdict, next) = context.scope().run(handling).await?;
                 context.add_log_to(&mut verdict);
-                (verdict, next)
+                Some((verdict, next))
             }
             .boxed();
         }
         (Some(_), Body::Command(_)) => "this worker cannot run commands".to_owned(),
         (None, _) => format!("this worker has no handler for the queue {}", assignment.queue),
     };
-    failed(Failure::new(why))
+    failed(Failure::new(why)).map(Some).boxed()
 }
 
 /// Fails an attempt without running a handler.
 pub(super) fn failed(failure: Failure) -> BoxFuture<'static, Ended> {
     futures::future::ready(verdict(Err(failure))).boxed()
+}
+
+fn failure(error: impl HandlerError, context: &Context) -> Failure {
+    error.into_failure().in_attempt(context.attempts_without_progress(), context.retries())
 }
 
 /// An oversized result fails the attempt, because a partial result is worse than none.
@@ -177,7 +183,7 @@ mod tests {
             Default::default(),
             futures::channel::mpsc::channel(1).0,
         );
-        tasks::block_on(run(&handlers, context, assignment))
+        tasks::block_on(run(&handlers, context, assignment)).unwrap()
     }
 
     #[test]

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::jobs::checkpoints::Checkpoint;
+use futures::channel::oneshot;
+use futures::future::Shared;
+
+use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 
 /// What an attempt knows about its job's checkpoints.
 #[derive(Debug, Default)]
@@ -15,6 +18,8 @@ pub(super) struct State {
     pub(super) saved: BTreeMap<String, Checkpoint>,
     /// The names of this attempt's cursors, and of its running and finished steps.
     pub(super) used: BTreeSet<String>,
+    /// Completes when the save of a name is no longer in flight.
+    pub(super) saving: BTreeMap<String, Shared<oneshot::Receiver<()>>>,
     pub(super) has_progress: bool,
 }
 
@@ -26,6 +31,14 @@ impl Ledger {
     /// Returns whether this attempt has saved a step or changed a cursor.
     pub(super) fn has_progress(&self) -> bool {
         self.state().has_progress
+    }
+
+    /// Returns the last attempt that is known to have made progress. An earlier attempt's cursor
+    /// proves none, because it may have been saved unchanged.
+    pub(super) fn last_progress(&self, own_attempt: u32) -> Option<u32> {
+        let state = self.state();
+        let steps = state.saved.values().filter(|it| it.kind == CheckpointKind::Step);
+        steps.map(|it| it.attempt).chain(state.has_progress.then_some(own_attempt)).max()
     }
 
     pub(super) fn saved(&self) -> BTreeMap<String, Checkpoint> {

@@ -17,6 +17,8 @@ pub(crate) mod output_server;
 pub(super) mod panic_trace;
 mod redaction;
 mod returns;
+#[cfg_attr(not(feature = "json"), expect(dead_code, reason = "steps need JSON"))]
+mod scope;
 mod secret;
 pub(crate) mod test_attempt;
 
@@ -24,11 +26,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
-use futures::future::{AbortHandle, BoxFuture, Fuse, abortable};
+use futures::future::{BoxFuture, Fuse};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
@@ -44,6 +47,7 @@ use crate::client::worker::live_logs::LiveLogs;
 use crate::client::worker::monitoring::{OutageWarnings, log_failure};
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker::returns::{HandlerError, Returns};
+use crate::client::worker::scope::ScopeGuard;
 use crate::client::worker_protocol::{
     Ask, Interruption, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
 };
@@ -269,8 +273,9 @@ impl Worker {
     /// Runs the worker until `shutdown` completes, then stops gracefully. The worker also stops
     /// when it becomes idle after `raftq worker drain NAME`.
     ///
-    /// A stopping worker accepts no new jobs. After the grace period, unfinished jobs are requeued.
-    /// Their interrupted attempts do not count as failures.
+    /// A stopping worker starts no new jobs. It requeues a job before its next step, and all other
+    /// unfinished jobs after the grace period. A step that is running then still has the job's
+    /// `kill_after` to finish. Interrupted attempts do not count as failures.
     ///
     /// Dropping this future drops the handlers. The cluster considers the worker lost after 3 s.
     ///
@@ -318,12 +323,15 @@ impl Worker {
         let bulk_client = self.client.sibling();
         let (started, attempts) = mpsc::unbounded();
         let (stop, stopped) = oneshot::channel();
+        let is_stopping = Arc::new(AtomicBool::new(false));
         let shift = WorkerLoop {
             client,
             bulk_client: bulk_client.clone(),
             handlers: self.handlers,
             running: BTreeMap::new(),
             abandoned: BTreeMap::new(),
+            settling: BTreeMap::new(),
+            is_stopping: Arc::clone(&is_stopping),
             started,
             ended,
             wake,
@@ -332,6 +340,7 @@ impl Worker {
             grace: self.grace,
         };
         let work = shift.work(protocol, endings, woken, stopped.map(drop)).boxed();
+        let shutdown = shutdown.map(|()| is_stopping.store(true, Ordering::Release));
         let report = executor::run(work, attempts, self.spawner, shutdown, stop).await;
         drop(output);
         self.client.close().await;
@@ -343,8 +352,18 @@ impl Worker {
 /// A call in flight, tagged with its purpose.
 type PendingCall = BoxFuture<'static, (Ask, Result<Reply, Error>)>;
 
+/// How the future of an attempt has ended.
+enum Outcome {
+    Finished(Ended),
+    /// The attempt has ended between steps, or the worker had abandoned it.
+    Interrupted,
+    /// The shutdown began before the handler did.
+    Unstarted,
+}
+
 struct Running {
-    abort: AbortHandle,
+    /// Moves to [`WorkerLoop::settling`] if the attempt is abandoned.
+    scope: Option<ScopeGuard>,
     hold: ContextHandle,
     fence: Fence,
     logs: Arc<LiveLogs>,
@@ -355,7 +374,6 @@ impl Drop for Running {
     /// attempt is harmless.
     fn drop(&mut self) {
         self.hold.let_go(Abandoned::TakenAway);
-        self.abort.abort();
         self.logs.end(self.fence);
     }
 }
@@ -369,10 +387,13 @@ struct WorkerLoop {
     running: BTreeMap<Fence, Running>,
     /// Abandoned handlers that may still be running.
     abandoned: BTreeMap<Fence, WeakHandle>,
+    /// The abandoned attempts that may still save their running steps.
+    settling: BTreeMap<Fence, ScopeGuard>,
+    is_stopping: Arc<AtomicBool>,
     /// New attempts for the executor. Bounded by the number of running and abandoned handlers.
     started: mpsc::UnboundedSender<Attempt>,
-    /// Results of finished handlers. Bounded by the number of running handlers.
-    ended: mpsc::UnboundedSender<(Fence, Ended)>,
+    /// Bounded by the number of running and abandoned handlers.
+    ended: mpsc::UnboundedSender<(Fence, Outcome)>,
     /// Signals that a handler has pending updates.
     wake: mpsc::Sender<()>,
     lease: Lease,
@@ -384,7 +405,7 @@ impl WorkerLoop {
     async fn work(
         mut self,
         mut protocol: WorkerProtocol,
-        mut endings: mpsc::UnboundedReceiver<(Fence, Ended)>,
+        mut endings: mpsc::UnboundedReceiver<(Fence, Outcome)>,
         mut woken: mpsc::Receiver<()>,
         shutdown: impl Future<Output = ()>,
     ) -> StopReport {
@@ -419,6 +440,7 @@ impl WorkerLoop {
                     Order::Abandon(fence, why) => self.abandon(fence, why, &mut protocol),
                 }
             }
+            self.settling.retain(|fence, _| protocol.may_save_steps(*fence, now));
             if let Some(report) = protocol.ended_with() {
                 return report;
             }
@@ -444,23 +466,8 @@ impl WorkerLoop {
                     let now = clock::now();
                     // Put all finished attempts into one report.
                     let mut next = Some(first);
-                    while let Some((fence, (verdict, step))) = next {
-                        self.forward_updates(fence, &mut protocol, now);
-                        match self.running.remove(&fence) {
-                            // The handler detected that the lease had expired, and may have
-                            // returned early.
-                            Some(running) if running.hold.is_let_go() => {
-                                let log = running.hold.remnant().log();
-                                protocol.interrupted(fence, Interruption::LeaseExpired, Some(log));
-                            }
-                            Some(running) => {
-                                if let Some(error) = &verdict.error {
-                                    log_failure(&running.hold.context(), error, step);
-                                }
-                                protocol.ended_then(fence, verdict, step, now);
-                            }
-                            None => {}
-                        }
+                    while let Some((fence, outcome)) = next {
+                        self.finish(fence, outcome, &mut protocol, now);
                         next = endings.next().now_or_never().flatten();
                     }
                 }
@@ -471,10 +478,43 @@ impl WorkerLoop {
                         self.forward_updates(fence, &mut protocol, now);
                     }
                 }
-                () = shutdown => protocol.stop(clock::now().after(self.grace)),
+                () = shutdown => {
+                    protocol.stop(clock::now().after(self.grace));
+                    self.running.values().for_each(|it| it.hold.stop());
+                }
                 () = timer => timer_at = Moment::NEVER,
             }
         }
+    }
+
+    fn finish(
+        &mut self,
+        fence: Fence,
+        outcome: Outcome,
+        protocol: &mut WorkerProtocol,
+        now: Moment,
+    ) {
+        self.forward_updates(fence, protocol, now);
+        let (verdict, step) = match outcome {
+            Outcome::Finished(ended) => ended,
+            Outcome::Interrupted => return protocol.end_between_steps(fence, now),
+            Outcome::Unstarted => {
+                if self.running.remove(&fence).is_some() {
+                    protocol.unstarted(fence, "its worker was not accepting jobs");
+                }
+                return;
+            }
+        };
+        let Some(running) = self.running.remove(&fence) else { return };
+        // The handler detected that the lease had expired, and may have returned early.
+        if running.hold.is_let_go() {
+            let log = running.hold.remnant().log();
+            return protocol.interrupted(fence, Interruption::LeaseExpired, Some(log));
+        }
+        if let Some(error) = &verdict.error {
+            log_failure(&running.hold.context(), error, step);
+        }
+        protocol.ended_then(fence, verdict, step, now);
     }
 
     fn forward_updates(&self, fence: Fence, protocol: &mut WorkerProtocol, now: Moment) {
@@ -482,14 +522,18 @@ impl WorkerLoop {
         if said.more > Duration::ZERO {
             protocol.extend(fence, said.more);
         }
+        if said.has_steps {
+            protocol.note_steps(fence);
+        }
         if let Some(progress) = said.progress {
             protocol.say(fence, progress, now);
         }
     }
 
     fn abandon(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
-        if let Some(running) = self.running.remove(&fence) {
+        if let Some(mut running) = self.running.remove(&fence) {
             running.hold.let_go(why);
+            self.settling.extend(running.scope.take().map(|scope| (fence, scope)));
             if why == Abandoned::TimedOut {
                 log_failure(&running.hold.context(), "timed out", NextStep::Usual);
             }
@@ -511,17 +555,19 @@ impl WorkerLoop {
         );
         let execution = context.execution();
         self.logs.add(assignment.id, fence, assignment.attempt, context.shared_log());
-        let (handling, abort) = abortable(run(&self.handlers, context, assignment));
-        let (ended, mut wake) = (self.ended.clone(), self.wake.clone());
-        self.running.insert(fence, Running { abort, hold, fence, logs: Arc::clone(&self.logs) });
+        let scope = Some(ScopeGuard(Arc::clone(context.scope())));
+        let handling = run(&self.handlers, context, assignment);
+        let (ended, is_stopping) = (self.ended.clone(), Arc::clone(&self.is_stopping));
+        self.running.insert(fence, Running { scope, hold, fence, logs: Arc::clone(&self.logs) });
         let attempt = async move {
-            let handled = handling.await;
-            drop(execution);
-            let _nobody_asks = match handled {
-                Ok(verdict) => ended.unbounded_send((fence, verdict)).is_err(),
-                // The worker waits for an abandoned handler to stop.
-                Err(_aborted) => wake.try_send(()).is_err(),
+            let outcome = if is_stopping.load(Ordering::Acquire) {
+                drop(handling);
+                Outcome::Unstarted
+            } else {
+                handling.await.map_or(Outcome::Interrupted, Outcome::Finished)
             };
+            drop(execution);
+            let _worker_has_stopped = ended.unbounded_send((fence, outcome)).is_err();
         };
         let _worker_was_dropped = self.started.unbounded_send(attempt.boxed()).is_err();
     }

@@ -109,6 +109,7 @@ impl TestAttempt {
     pub fn abandon(&mut self, why: Abandoned) {
         if let Some(handle) = self.handle.take() {
             handle.let_go(why);
+            self.context.scope().close();
         }
     }
 

@@ -6,7 +6,6 @@ use crate::client::moment::Moment;
 use crate::client::worker::context::Abandoned;
 use crate::client::worker_protocol::{Attempt, Interruption, Order, Running, Runs, WorkerProtocol};
 use crate::jobs::command::StatusUpdate;
-use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::types::{Fence, Incarnation};
@@ -33,6 +32,8 @@ pub(super) struct Ending {
     /// When a command is killed at the latest. A handler cannot be killed, so the worker reports
     /// the attempt at this time instead. `None` for a cancelled attempt, until its lease expires.
     pub(super) kill_at: Option<Moment>,
+    /// Only a timeout or a shutdown has ended the attempt, so the cluster counts it as running.
+    pub(super) owns_job: bool,
     /// The handler's log, in an otherwise empty verdict.
     log: Option<Verdict>,
     /// The handler has outlived `kill_at`. It now only blocks other attempts of its job.
@@ -200,8 +201,7 @@ impl WorkerProtocol {
     pub(super) fn time_out(&mut self, now: Moment) {
         let due = self.running.iter().filter_map(|(fence, Running { attempt, times_out, .. })| {
             let (at, timeout) = times_out.filter(|(at, _)| *at <= now)?;
-            let kill_after_ms = attempt.kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT);
-            Some((*fence, timeout, at.after(Duration::from_millis(kill_after_ms))))
+            Some((*fence, timeout, at.after(attempt.kill_after())))
         });
         for (fence, timeout, kill_at) in due.collect::<Vec<_>>() {
             let progress = self.notes.last_word(fence, now);
@@ -248,6 +248,14 @@ impl WorkerProtocol {
     }
 
     fn drop_handler(&mut self, fence: Fence, why: Interruption, now: Moment) {
+        let running = self.running.get(&fence).map(|it| &it.attempt);
+        let attempt = running.or(self.ending.get(&fence).map(|it| &it.attempt));
+        if let Some(attempt) =
+            attempt.filter(|it| it.has_steps && why == Interruption::WorkerStopped)
+        {
+            let kill_at = now.after(attempt.kill_after());
+            return self.abandon(fence, why, Some(kill_at));
+        }
         match self.ending.get(&fence).map(|ending| ending.why) {
             // A timed-out attempt counts as a failure, so its job must not simply be requeued.
             Some(Interruption::TimedOut(_)) => self.report_ending(fence, None),
@@ -258,6 +266,8 @@ impl WorkerProtocol {
     /// Tells the driver to stop an attempt. For an attempt that is already stopping, only an
     /// earlier `kill_at` has an effect.
     pub(super) fn abandon(&mut self, fence: Fence, why: Interruption, kill_at: Option<Moment>) {
+        let owns_job = matches!(why, Interruption::TimedOut(_) | Interruption::WorkerStopped);
+        self.ending.entry(fence).and_modify(|ending| ending.owns_job &= owns_job);
         if let Some(Running { attempt, .. }) = self.running.remove(&fence) {
             self.abandoned += u64::from(!matches!(why, Interruption::TimedOut(_)));
             self.notes.forget(fence);
@@ -267,6 +277,7 @@ impl WorkerProtocol {
                 why,
                 abandoned_by: self.incarnation,
                 kill_at,
+                owns_job,
                 log: None,
                 is_reported: false,
                 is_awaited: false,

@@ -29,14 +29,6 @@ impl WorkerProtocol {
         self.ending.get(&fence)?.kill_at
     }
 
-    /// Records that a command never started. `why` completes "it was not started".
-    pub(crate) fn unstarted(&mut self, fence: Fence, why: &str) {
-        self.abandoned += u64::from(self.running.contains_key(&fence));
-        if let Some(attempt) = self.remove(fence) {
-            self.return_unstarted(fence, &attempt, why);
-        }
-    }
-
     /// Returns whether the cluster has accepted this worker's process, and so has long leases.
     pub(crate) fn supports_leases(&self) -> bool {
         self.supports_leases

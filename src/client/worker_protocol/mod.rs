@@ -19,6 +19,7 @@ mod progress_throttle;
 mod releases;
 mod reporting;
 mod shutdown;
+mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +32,7 @@ use crate::client::worker::context::Abandoned;
 use crate::client::worker_protocol::attempt_ends::Ending;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::progress_throttle::ProgressThrottle;
+use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::{Assignment, Serves};
 use crate::jobs::lease::ProcessSecret;
@@ -165,6 +167,8 @@ struct Attempt {
     lease_ms: Option<u64>,
     kill_after_ms: Option<u64>,
     is_at_most_once: bool,
+    /// The handler has used a step or a cursor.
+    has_steps: bool,
     /// What the attempt has used, once it has stopped.
     usage: Usage,
 }
@@ -177,8 +181,13 @@ impl Attempt {
             lease_ms: assignment.details().lease_ms,
             kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
             is_at_most_once: assignment.details().at_most_once,
+            has_steps: false,
             usage: Usage::default(),
         }
+    }
+
+    fn kill_after(&self) -> Duration {
+        Duration::from_millis(self.kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT))
     }
 }
 
@@ -246,7 +255,7 @@ struct Session {
 struct Stop {
     reason: StopReason,
     grace_end: Moment,
-    /// When running attempts are abandoned. Commands get time to clean up; handlers do not.
+    /// When running attempts are abandoned. For commands, this is after their cleanup.
     cutoff: Moment,
     /// The worker stops trying to reach a leader at this time. `None` while jobs are running.
     deadline: Option<Moment>,

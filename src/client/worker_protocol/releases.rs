@@ -14,6 +14,14 @@ use crate::wire::refusal::cut;
 use crate::wire::request::RELEASE_JOBS_MAX;
 
 impl WorkerProtocol {
+    /// Records that an attempt never started. `why` completes "it was not started".
+    pub(crate) fn unstarted(&mut self, fence: Fence, why: &str) {
+        self.abandoned += u64::from(self.running.contains_key(&fence));
+        if let Some(attempt) = self.remove(fence) {
+            self.return_unstarted(fence, &attempt, why);
+        }
+    }
+
     /// Returns a job that was waiting for a slot.
     pub(super) fn return_waiting(&mut self, assignment: &Assignment, why: &str) {
         self.return_unstarted(assignment.fence, &Attempt::of(assignment, self.incarnation), why);

@@ -4,5 +4,6 @@ mod calls;
 mod examples;
 mod fan_in;
 mod merging;
+mod steps;
 mod submit_order;
 mod worker;

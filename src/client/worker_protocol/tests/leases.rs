@@ -229,6 +229,24 @@ fn stopping_worker_reports_interruptions_once_it_is_known_to_drain() {
 }
 
 #[test]
+fn steps_are_saved_for_kill_after_while_the_lease_holds() {
+    let mut protocol =
+        running(Runs::Handlers, vec![leased(6), assignment(7), leased(8), leased(9)]);
+    [6, 7, 8].into_iter().for_each(|fence| protocol.note_steps(Fence(fence)));
+    protocol.withdraw(Fence(6), Abandoned::Cancelled, at(10));
+    protocol.stop(at(10));
+    let mut saving_at = |ms| {
+        protocol.step(at(ms));
+        (6..=9).filter(|fence| protocol.may_save_steps(Fence(*fence), at(ms))).collect::<Vec<_>>()
+    };
+    assert_eq!(saving_at(10), [7, 8, 9]);
+    assert_eq!(saving_at(510), [7, 8], "a handler without steps has half a second");
+    assert_eq!(saving_at(2500), [8], "the worker's lease has expired");
+    assert_eq!(saving_at(5009), [8]);
+    assert_eq!(saving_at(5010), [0; 0]);
+}
+
+#[test]
 fn stopping_worker_registers_again_for_a_leased_attempt() {
     let mut protocol = running(Runs::Commands, vec![leased(7)]);
     protocol.stop(at(3_600_000));

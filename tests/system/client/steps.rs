@@ -1,0 +1,337 @@
+//! How a Rust attempt with steps ends: after a failure, a timeout or a shutdown.
+
+use std::future::{Future, pending};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_std::task::block_on;
+use futures::channel::oneshot;
+use futures::{FutureExt, try_join};
+use raftq::{Client, Context, Failure, Job, JobId, JobView, Status, StopReport, Worker};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::fan_in::start;
+use crate::support::harness::PATIENCE;
+
+const HOUR: Duration = Duration::from_secs(3600);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLLS_MAX: u128 = PATIENCE.as_millis() / POLL_INTERVAL.as_millis();
+
+/// The effects of the handlers, and the signals of the test.
+#[derive(Clone, Default)]
+struct Events(Arc<Mutex<Vec<String>>>);
+
+impl Events {
+    fn add(&self, event: &str) {
+        self.0.lock().unwrap().push(event.into());
+    }
+
+    /// Returns the events that start with a letter, in alphabetical order.
+    fn effects(&self) -> Vec<String> {
+        let mut events = self.0.lock().unwrap().clone();
+        events.retain(|it| !it.starts_with('!'));
+        events.sort();
+        events
+    }
+
+    async fn until(&self, event: &str) {
+        for _ in 0..POLLS_MAX {
+            if self.0.lock().unwrap().iter().any(|it| it == event) {
+                return;
+            }
+            async_std::task::sleep(POLL_INTERVAL).await;
+        }
+        panic!("timed out waiting for {event}");
+    }
+
+    /// Runs a step that records its name, and then waits for the event `gate`.
+    async fn step(&self, job: &Context, name: String, gate: &str) -> Result<(), Failure> {
+        let work = || async {
+            self.add(&name);
+            self.until(gate).await;
+            Ok::<_, Failure>(())
+        };
+        job.step(&name, work).await
+    }
+}
+
+async fn until(what: &str, is_true: impl AsyncFn() -> bool) {
+    for _ in 0..POLLS_MAX {
+        if is_true().await {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    panic!("timed out waiting for: {what}");
+}
+
+fn job(name: &str) -> Job {
+    Job::json("q", &name).unwrap().lease(HOUR).backoff(Duration::ZERO, Duration::ZERO)
+}
+
+async fn submit(client: &Client, job: Job) -> JobId {
+    client.submit(job).await.unwrap().id
+}
+
+async fn finished(client: &Client, id: JobId) -> JobView {
+    client.wait(&[id], Some(PATIENCE)).await.unwrap().remove(0).unwrap()
+}
+
+async fn saved(client: &Client, id: JobId) -> Vec<String> {
+    client.checkpoints(id).await.unwrap().into_iter().map(|it| it.name).collect()
+}
+
+fn worker<F>(client: &Client, events: &Events, handler: fn(Context, String, Events) -> F) -> Worker
+where
+    F: Future<Output = Result<(), Failure>> + Send + 'static,
+{
+    let (events, blocking_events) = (events.clone(), events.clone());
+    Worker::new(client)
+        .slots(16)
+        .json("q", move |job, name| handler(job, name, events.clone()))
+        .json_blocking("blocking", move |job, name| {
+            block_on(handler(job, name, blocking_events.clone()))
+        })
+}
+
+struct Running(oneshot::Sender<()>, JoinHandle<Result<StopReport, raftq::Error>>);
+
+impl Running {
+    fn start(worker: Worker) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        Self(stop, tokio::spawn(worker.run(stopped.map(drop))))
+    }
+
+    /// Starts a shutdown, runs `meanwhile` once `first` is requeued, and waits for the end.
+    async fn stop(self, client: &Client, first: JobId, meanwhile: impl Future<Output = ()>) {
+        self.0.send(()).unwrap();
+        let status = async || client.get(first).await.unwrap().status;
+        until("a job is requeued", async || status().await == Status::Pending).await;
+        meanwhile.await;
+        timeout(PATIENCE, self.1).await.unwrap().unwrap().unwrap();
+    }
+}
+
+async fn deployed(job: Context, name: String, events: Events) -> Result<(), Failure> {
+    let (job, events) = (&job, &events);
+    let step = |number: u8, gate: &'static str| events.step(job, format!("{name}{number}"), gate);
+    match name.as_str() {
+        "nested" => {
+            job.step("outer", || async { step(1, "!go").await.and(step(2, "!go").await) }).await?;
+            step(3, "!go").await
+        }
+        "parallel" => {
+            let fast = async { step(2, "!go").await.and(step(3, "!go").await) };
+            try_join!(step(1, "!slow"), fast).map(drop)
+        }
+        "endless" => {
+            let mut cursor = job.cursor("endless", 0).await?;
+            events.add("!endless");
+            loop {
+                sleep(Duration::from_millis(50)).await;
+                cursor.save(1).await?;
+            }
+        }
+        "cursor" => {
+            let mut next = job.cursor("next", 1).await?;
+            for number in *next.value()..=2 {
+                events.add(&format!("cursor{number}"));
+                events.until("!go").await;
+                next.save(number + 1).await?;
+            }
+            Ok(())
+        }
+        _ => {
+            step(1, "!go").await?;
+            if step(2, "!go").await.is_err() && !job.is_abandoned() {
+                events.add("fallback");
+            }
+            Ok(())
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_stopping_worker_ends_attempts_between_steps() {
+    let ((_cluster, client), events) = (start("rust-deploy"), Events::default());
+    let running = Running::start(worker(&client, &events, deployed).grace(HOUR));
+    let mut ids = Vec::new();
+    let special = [job("blocking").queue("blocking"), job("once").at_most_once()];
+    for job in ["async", "cursor", "nested", "parallel"].map(job).into_iter().chain(special) {
+        ids.push(submit(&client, job).await);
+    }
+    until("all jobs run", async || events.effects().len() == 7).await;
+    let endless = submit(&client, job("endless")).await;
+    events.until("!endless").await;
+    let open_gates = async {
+        events.add("!go");
+        until("a fast step is saved", async || saved(&client, ids[3]).await == ["parallel2"]).await;
+        events.add("!slow");
+    };
+    running.stop(&client, endless, open_gates).await;
+    let first = "async1 blocking1 cursor1 nested1 nested2 once1 once2 parallel1 parallel2";
+    assert_eq!(events.effects().join(" "), first);
+
+    let _running = Running::start(worker(&client, &events, deployed));
+    for id in ids {
+        assert_eq!(finished(&client, id).await.status, Status::Completed);
+    }
+    let mut rest = events.effects();
+    first.split(' ').for_each(|it| drop(rest.remove(rest.binary_search(&it.into()).unwrap())));
+    assert_eq!(rest, ["async2", "blocking2", "cursor2", "nested3", "parallel3"]);
+}
+
+/// Runs a step that finishes only after the attempt is abandoned.
+async fn late(job: Context, name: String, events: Events) -> Result<(), Failure> {
+    let work = || async {
+        events.add(&name);
+        match name.as_str() {
+            "notified" => drop(job.cancelled().await),
+            "stuck" => pending().await,
+            _ => events.until("!go").await,
+        }
+        Ok::<_, Failure>(())
+    };
+    if name == "beside" {
+        let notified = job.step("notified", || job.cancelled().map(|_| Ok::<_, Failure>(())));
+        try_join!(notified, job.step("late", work))?;
+    } else {
+        job.step("late", work).await?;
+    }
+    events.add("continued");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_step_is_saved_within_kill_after_unless_it_was_notified() {
+    let ((_cluster, client), events) = (start("rust-kill-after"), Events::default());
+    let running = Running::start(worker(&client, &events, late).grace(Duration::ZERO));
+    let mut ids = Vec::new();
+    for job in [job("async"), job("blocking").queue("blocking"), job("notified"), job("beside")] {
+        ids.push(submit(&client, job.kill_after(HOUR)).await);
+    }
+    ids.push(submit(&client, job("stuck").kill_after(Duration::from_secs(1))).await);
+    until("all jobs run", async || events.effects().len() == 5).await;
+    running.stop(&client, ids[4], async { events.add("!go") }).await;
+    for (id, count) in ids.into_iter().zip([1, 1, 0, 1, 0]) {
+        assert_eq!(saved(&client, id).await.len(), count);
+    }
+    assert_eq!(events.effects(), ["async", "beside", "blocking", "notified", "stuck"]);
+}
+
+#[tokio::test]
+async fn a_timeout_waits_for_the_running_step() {
+    let ((_cluster, client), events) = (start("rust-step-timeout"), Events::default());
+    let _running = Running::start(worker(&client, &events, late));
+    let limited = |name| job(name).timeout(Duration::from_secs(2)).kill_after(HOUR);
+    let slow = submit(&client, limited("slow")).await;
+    // This job times out later, and then ends at once.
+    finished(&client, submit(&client, limited("notified")).await).await;
+    events.add("!go");
+    assert_eq!(finished(&client, slow).await.error.unwrap(), "timed out after 2s");
+    assert_eq!(saved(&client, slow).await, ["late"]);
+}
+
+/// Fails its first attempt while another step is unfinished.
+async fn sibling(job: Context, name: String, events: Events) -> Result<(), Failure> {
+    let (own_job, own_events, own_name) = (job.clone(), events.clone(), name.clone());
+    let step = async move {
+        let work = || async {
+            own_events.add(&own_name);
+            if own_name != "dropped" {
+                own_events.until("!failed").await;
+                sleep(Duration::from_millis(300)).await;
+            }
+            Ok::<_, Failure>(())
+        };
+        own_job.step("pay", work).await
+    };
+    match name.as_str() {
+        _ if job.attempt() > 1 => return step.await,
+        // The first poll runs the work, and begins the save.
+        "dropped" => drop(step.now_or_never()),
+        _ => {
+            tokio::spawn(step);
+            events.until(&name).await;
+            events.add("!failed");
+        }
+    }
+    Err(Failure::new("another step has failed"))
+}
+
+#[tokio::test]
+async fn a_failed_attempt_waits_for_its_other_steps() {
+    let ((_cluster, client), events) = (start("rust-siblings"), Events::default());
+    let _running = Running::start(worker(&client, &events, sibling));
+    for name in ["dropped", "spawned"] {
+        let id = submit(&client, job(name).retries(1).kill_after(HOUR)).await;
+        assert_eq!(finished(&client, id).await.status, Status::Completed);
+    }
+    assert_eq!(events.effects(), ["dropped", "spawned"]);
+}
+
+#[tokio::test]
+async fn a_spawned_step_is_dropped_after_kill_after() {
+    let ((_cluster, client), events) = (start("rust-stuck-step"), Events::default());
+    let worker = worker(&client, &events, |job, name, events| async move {
+        let own_events = events.clone();
+        tokio::spawn(async move {
+            let error = late(job, name, own_events.clone()).await.unwrap_err();
+            own_events.add(error.message());
+        });
+        events.until("stuck").await;
+        Ok(())
+    });
+    let _running = Running::start(worker);
+    let id = submit(&client, job("stuck").kill_after(Duration::from_secs(1))).await;
+    assert_eq!(finished(&client, id).await.status, Status::Completed);
+    events.until("the attempt has ended or was abandoned, so it runs and saves no step").await;
+}
+
+#[tokio::test]
+async fn a_step_that_is_dropped_during_its_save_can_be_called_again() {
+    let ((_cluster, client), events) = (start("rust-dropped-save"), Events::default());
+    let worker = worker(&client, &events, |job, _, events| async move {
+        let step = |value| job.step("call", move || async move { Ok::<u8, Failure>(value) });
+        let first = step(1).now_or_never();
+        let second = if let Some(result) = first { result } else { step(2).await };
+        events.add(&format!("{second:?}"));
+        step(3).await.map(drop)
+    });
+    let _running = Running::start(worker);
+    let error = finished(&client, submit(&client, job("")).await).await.error.unwrap();
+    assert!(error.contains("is used twice"), "{error}");
+    assert_eq!(events.effects(), ["Ok(1)"]);
+}
+
+#[tokio::test]
+async fn no_job_starts_after_a_shutdown_during_a_handler_that_blocks() {
+    let (_cluster, client) = start("rust-no-new-job");
+    client.submit_batch(vec![job("").at_most_once(); 8]).await.unwrap();
+    let (stop, stopped) = oneshot::channel::<()>();
+    let stop = Mutex::new(Some(stop));
+    let worker = Worker::new(&client).slots(8).json("q", move |_, _: String| {
+        stop.lock().unwrap().take();
+        std::thread::sleep(Duration::from_millis(50));
+        async { Ok(()) }
+    });
+    // As with a signal, the runtime must run before the worker can learn of the shutdown.
+    let shutdown = tokio::spawn(stopped).map(drop);
+    assert_eq!(worker.run(shutdown).await.unwrap().finished, 1);
+    let (jobs, _) = client.list(raftq::Filter::default()).await.unwrap();
+    assert_eq!(jobs.iter().filter(|job| job.status == Status::Pending).count(), 7);
+}
+
+#[tokio::test]
+async fn a_delay_that_counts_is_limited_by_the_retries() {
+    let ((_cluster, client), events) = (start("rust-counted-delay"), Events::default());
+    let _running = Running::start(worker(&client, &events, |_, _, _| async {
+        Err(Failure::retry_after(Duration::from_millis(1), "status 503").counts())
+    }));
+    for (queue, retries) in [("q", 5), ("blocking", 0)] {
+        let id = submit(&client, job("").queue(queue).retries(retries).backoff(HOUR, HOUR)).await;
+        let job = finished(&client, id).await;
+        assert_eq!((job.status, job.attempt), (Status::Failed, retries + 1));
+    }
+}
