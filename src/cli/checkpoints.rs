@@ -3,14 +3,16 @@
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use rustix::process::{Pid, getpid};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -25,6 +27,11 @@ use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::tasks::block_on;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Code, Request};
+use crate::worker::proc::{await_exit, ignores_signal};
+use crate::worker::steps::{RUNNING_NAME, stopping_worker};
+
+/// Set to the attempt's fence for the command of a step, so that nested steps are recognized.
+const ENV_STEP: &str = "RAFTQ_IN_STEP";
 
 /// The pause before a request is repeated while the cluster is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -42,8 +49,8 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         files do not follow a job to another host. Use `set -e`, so that the script stops when a \
         step fails. Put a pipeline inside COMMAND, because a saved step reads no input.\n\n\
         The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
-        unavailable, this waits. A step that receives SIGTERM waits for COMMAND, and is not \
-        saved.\n\n\
+        unavailable, this waits. A stopping worker requeues the job before its next step. After \
+        SIGTERM, a step waits for COMMAND, and is saved only if COMMAND ignores that signal.\n\n\
         Example:\n  \
         dump=$(raftq step dump -- ./dump-to-storage)\n  \
         raftq step verify --stream -- ./verify \"$dump\"")]
@@ -109,8 +116,16 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
         return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
     }
+    if attempt.stopping_worker().is_some() {
+        // An error would let a script without `set -e` continue. The worker ends this process.
+        loop {
+            std::thread::park();
+        }
+    }
+    // Without the name, the step gets no more time than other background processes.
+    let _is_named = rustix::thread::set_name(RUNNING_NAME).is_ok();
     let started = clock::monotonic();
-    let Ran { code, output, output_bytes } = match run_command(args) {
+    let Ran { code, output, output_bytes } = match run_command(args, attempt.id.1) {
         Ok(ran) => ran,
         Err(error) => {
             narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
@@ -139,6 +154,10 @@ pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Out
         }
         let value = Bytes::copy_from_slice(value.as_bytes());
         attempt.until_decided(|| client.save_cursor(attempt.id, name, value.clone()))?;
+        if let Some(mut worker) = attempt.stopping_worker() {
+            // The worker ends this process, unless it has already signalled the script.
+            let _is_released = io::copy(&mut worker, &mut io::sink()).is_ok();
+        }
         return Ok(Exit::Ok);
     }
     let (id, fence) = attempt.id;
@@ -161,6 +180,13 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    /// Connects to a worker that wants the attempt to end here. Inside a step it does not, because
+    /// that step would be repeated.
+    fn stopping_worker(&self) -> Option<UnixStream> {
+        let is_nested = std::env::var(ENV_STEP).is_ok_and(|it| it == self.id.1.to_string());
+        if is_nested { None } else { stopping_worker(self.id.1) }
+    }
+
     /// Repeats a request until the cluster decides it, unless `--timeout` is set. The attempt's
     /// lease bounds the wait, because the worker stops this process when the lease expires.
     fn until_decided<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
@@ -206,33 +232,33 @@ struct Ran {
     output_bytes: usize,
 }
 
-fn run_command(args: &StepArgs) -> io::Result<Ran> {
+fn run_command(args: &StepArgs, fence: Fence) -> io::Result<Ran> {
     // A worker signals all processes of a job. If this one exited first, the script would end, and
-    // the command would lose its time to clean up.
-    let (signal, has_ended) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-    for number in [SIGINT, SIGTERM] {
+    // the command would lose its time to clean up. A signal must not interrupt the save either.
+    let signal = Arc::new(AtomicUsize::new(0));
+    // If the script ignores a signal, the command inherits that.
+    for number in [SIGINT, SIGTERM].into_iter().filter(|it| !ignores_signal(getpid(), *it)) {
         signal_hook::flag::register_usize(
             number,
             Arc::clone(&signal),
             number.unsigned_abs() as usize,
         )?;
-        signal_hook::flag::register_conditional_default(number, Arc::clone(&has_ended))?;
     }
     let (program, words) = args.command.split_first().expect("COMMAND is required");
     let stdout = if args.stream { Stdio::inherit() } else { Stdio::piped() };
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{program:?}: {error}"));
-    let mut child = Command::new(program).args(words).stdout(stdout).spawn().map_err(named)?;
-    let captured = capture(&mut child);
-    let code = shell_code(child.wait()?);
-    has_ended.store(true, Ordering::SeqCst);
-    let (output, output_bytes) = captured?;
+    let mut command = Command::new(program);
+    command.args(words).env(ENV_STEP, fence.to_string()).stdout(stdout);
+    let mut child = command.spawn().map_err(named)?;
+    let (pid, captured) = (Pid::from_child(&child), capture(&mut child));
+    await_exit(pid);
     // A command that stops early on request may exit with 0, although its work is not done.
     let signal = u8::try_from(signal.load(Ordering::SeqCst)).unwrap_or_default();
-    Ok(Ran {
-        code: if code == 0 && signal > 0 { 128 + signal } else { code },
-        output,
-        output_bytes,
-    })
+    let may_be_partial = signal > 0 && !ignores_signal(pid, signal.into());
+    let code = shell_code(child.wait()?);
+    let (output, output_bytes) = captured?;
+    let code = if code == 0 && may_be_partial { 128 + signal } else { code };
+    Ok(Ran { code, output, output_bytes })
 }
 
 /// Reads a command's stdout, and returns it with its size. Output that is too large to save goes to

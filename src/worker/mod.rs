@@ -25,6 +25,7 @@ pub(crate) mod proc;
 mod process_secret;
 pub mod runner;
 pub(crate) mod served_output;
+pub(crate) mod steps;
 pub(crate) mod stop_signals;
 pub mod supervisor;
 pub mod user;

@@ -60,7 +60,7 @@ pub(super) fn has_exited(child: Pid) -> bool {
 }
 
 /// Blocks until a child has exited, without reaping it.
-pub(super) fn await_exit(child: Pid) {
+pub(crate) fn await_exit(child: Pid) {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
     if let Err(error) = retry_on_intr(|| waitid(WaitId::Pid(child), options)) {
         log::debug!("cannot wait for {child:?}: {error}");
@@ -116,6 +116,16 @@ pub(super) fn fence_below(pid: Pid, guard: &str) -> Option<Fence> {
 pub(super) fn name_of(pid: Pid) -> String {
     let name = fs::read(format!("/proc/{}/comm", pid.as_raw_pid())).unwrap_or_default();
     String::from_utf8_lossy(&name).trim_end().to_owned()
+}
+
+/// Returns whether a process ignores a signal. This also works after it has exited, until it is
+/// reaped.
+pub(crate) fn ignores_signal(pid: Pid, signal: i32) -> bool {
+    let status = fs::read(format!("/proc/{}/status", pid.as_raw_pid())).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
 fn environ(pid: Pid) -> Option<Vec<u8>> {

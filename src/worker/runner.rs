@@ -33,6 +33,7 @@ use crate::worker::live_output::Live;
 use crate::worker::orphans::kernel_fault;
 use crate::worker::output_files::OutputFiles;
 use crate::worker::process_secret;
+use crate::worker::steps::StopListener;
 use crate::worker::supervisor::saved_reports;
 use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::{Action, Input, Supervisor};
@@ -221,6 +222,7 @@ impl Runner {
             sent_reserve: None,
             pending_save: None,
             saves: Arc::default(),
+            stop_listeners: Vec::new(),
         };
         let (run, task) = driver.run(messages, Arc::clone(&status)).remote_handle();
         tasks::spawn(run);
@@ -295,6 +297,8 @@ struct Driver {
     pending_save: Option<JoinHandle<()>>,
     /// The number of requested writes. Only the latest of those that wait for the disk is made.
     saves: Arc<AtomicU64>,
+    /// During a shutdown, one task for each command that may end between steps.
+    stop_listeners: Vec<RemoteHandle<()>>,
 }
 
 impl Driver {
@@ -370,7 +374,35 @@ impl Driver {
             (self.link, self.sent_reserve) = (None, None);
             self.generation += 1;
         }
+        let is_stop = matches!(input, Input::Stop(_));
         self.supervisor.handle_input(input, Moment::now());
+        if is_stop && self.stop_listeners.is_empty() {
+            self.hold_back_steps();
+        }
+    }
+
+    /// Keeps the running commands from starting further steps.
+    fn hold_back_steps(&mut self) {
+        let Some(link) = &self.link else { return };
+        for (fence, term_at) in self.supervisor.resumable() {
+            let (listener, inbox) =
+                (StopListener::bind(link.identity(), fence), self.inbox.clone());
+            let listen = async move {
+                let mut listener = listener?;
+                let idle = clock::within(term_at, listener.until_idle()).await;
+                if idle.transpose()?.is_some() {
+                    deliver(&inbox, Message::Input(Input::BetweenSteps(fence))).await;
+                }
+                listener.dismiss().await
+            };
+            let (run, task) = listen
+                .map(move |Err(error): io::Result<std::convert::Infallible>| {
+                    log::warn!("cannot end the attempt with fence {fence} between steps: {error}");
+                })
+                .remote_handle();
+            tasks::spawn(run);
+            self.stop_listeners.push(task);
+        }
     }
 
     fn execute(&mut self, action: Action) {

@@ -84,7 +84,8 @@ impl ConductChecker {
             | Input::Guard(_)
             | Input::CommandsKilled(_)
             | Input::GuardStarted
-            | Input::Stop(_) => {}
+            | Input::Stop(_)
+            | Input::BetweenSteps(_) => {}
         }
     }
 

@@ -122,7 +122,8 @@ fn supervise(
     let file = Writer::new(&account.shared.output, start.job, fence, limit);
     let mut output = Output { pipes, excerpt: Excerpt::new(limit), file, channels };
     output.read_until(&End::of(group));
-    let left = end_leftovers(fence, &mut output, table);
+    let kill_after = Duration::from_millis(start.setup.kill_after_ms.unwrap_or_default());
+    let left = end_leftovers(fence, kill_after, &mut output, table);
     account.exited();
     let reaped = table.lock().reap(fence, group);
     drain(fence, group, &mut output, table, &left);

@@ -10,7 +10,7 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::command_output::{End, Output};
 use crate::worker::guard::process_table::{Shared, Urgency};
-use crate::worker::proc;
+use crate::worker::{proc, steps};
 
 /// Leftover processes get `SIGTERM` this long after their command exits. For example, bash exits
 /// without waiting for `> >(gzip > file)`, while gzip is still writing the file.
@@ -62,10 +62,15 @@ impl Ended {
 
 /// Collects output from a command's leftover processes until they exit or have to be killed. The
 /// command's first process must have exited without being reaped yet. Returns the processes that
-/// had to be stopped.
-pub(super) fn end_leftovers(fence: Fence, output: &mut Output<'_>, table: &Shared) -> Ended {
+/// had to be stopped. A running step gets `kill_after`, if that is longer than [`LINGER`].
+pub(super) fn end_leftovers(
+    fence: Fence,
+    kill_after: Duration,
+    output: &mut Output<'_>,
+    table: &Shared,
+) -> Ended {
     let (mut ended, mut asked) = (Ended::default(), BTreeSet::new());
-    let ask_at = Moment::now().after(LINGER);
+    let (ask_at, steps_end) = (Moment::now().after(LINGER), Moment::now().after(kill_after));
     loop {
         let left = table.left_by(fence);
         let Some(first) = left.first().copied() else { return ended };
@@ -87,7 +92,8 @@ pub(super) fn end_leftovers(fence: Fence, output: &mut Output<'_>, table: &Share
                 living = Ended::living(&left);
                 look_at = now.after(POLL_INTERVAL);
             }
-            if urgency == Urgency::None && ask_at <= now {
+            let awaits_step = || now < steps_end && steps::is_running(&table.left_by(fence));
+            if urgency == Urgency::None && ask_at <= now && !awaits_step() {
                 table.lock().ask(fence, now.after(LINGER_GRACE));
             }
         }

@@ -66,6 +66,8 @@ pub(crate) enum Input {
     GuardGone(String),
     /// Stop with this grace period.
     Stop(Duration),
+    /// During a shutdown, this command is waiting between two steps.
+    BetweenSteps(Fence),
 }
 
 /// An action for the driver. Actions must be executed in order.
@@ -96,6 +98,7 @@ struct Attempt {
     /// The job's time between `SIGTERM` and `SIGKILL`.
     kill_after_ms: Option<u64>,
     lease_ms: Option<u64>,
+    is_at_most_once: bool,
     /// Set once the guard has reported the command's start.
     pid: Option<u32>,
     /// If a leased command has not exited by this time, the worker kills it.
@@ -227,6 +230,7 @@ impl Supervisor {
             Input::CommandsKilled(fences) => self.commands_killed(&fences),
             Input::GuardGone(how) => self.lose_guard(&how, now),
             Input::Stop(grace) => self.stop(grace, now),
+            Input::BetweenSteps(fence) => self.end_between_steps(fence, now),
         }
     }
 
@@ -358,6 +362,7 @@ impl Supervisor {
     /// Gives a job a slot. Probation applies if workers have died while running the job.
     fn admit(&mut self, assignment: Assignment, now: Moment) {
         let (job, fence) = (assignment.id, assignment.fence);
+        let is_at_most_once = assignment.details().at_most_once;
         let Some(mut start) = Start::of(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
             return self.protocol.ended(fence, Verdict::failed(error.into()), now);
@@ -370,6 +375,7 @@ impl Supervisor {
             job,
             kill_after_ms: start.setup.kill_after_ms,
             lease_ms: start.lease_ms,
+            is_at_most_once,
             pid: None,
             overdue_at: None,
             stage: Stage::Pending(Box::new(start)),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::client::worker_protocol::Source;
+use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
 use crate::worker::guard_protocol::Order;
@@ -81,6 +82,27 @@ impl Supervisor {
                 let order = Order::Kill { fence: *fence, grace: kill.since(now) };
                 self.actions.push(Action::Order(order));
             }
+        }
+    }
+
+    /// Returns the commands that a shutdown may end between steps, each with the time of its
+    /// `SIGTERM`. An at-most-once job could not resume.
+    pub(crate) fn resumable(&self) -> Vec<(Fence, Moment)> {
+        let attempts = self.attempts.iter().filter(|(_, it)| !it.is_at_most_once);
+        attempts
+            .filter_map(|(fence, it)| Some((*fence, self.stop?.signals(it.kill_after()).0)))
+            .collect()
+    }
+
+    /// Signals a command early, because it cannot continue.
+    pub(super) fn end_between_steps(&mut self, fence: Fence, now: Moment) {
+        if let Some((stop, attempt)) = self.stop.zip(self.attempts.get_mut(&fence))
+            && matches!(attempt.stage, Stage::Running)
+            && self.guard.is_up()
+        {
+            let (term, kill) = stop.signals(attempt.kill_after());
+            attempt.stage = Stage::Ending;
+            self.order(Order::Kill { fence, grace: kill.since(term.max(now)) });
         }
     }
 

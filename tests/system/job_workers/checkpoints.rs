@@ -2,11 +2,12 @@
 
 use raftq::types::Fence;
 use raftq::wire::message::{Code, Request};
+use raftq::worker::guard::leftover_processes::LINGER;
 use serde_json::json;
 
 use super::commands::{Process, ask, cluster, result, worker_token};
 use crate::support::gate::{Gate, runner, submit};
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{Cluster, path_with_raftq, until, write_executable};
 use crate::support::http;
 use crate::support::probe::add_token;
 
@@ -86,6 +87,117 @@ fn a_step_that_is_told_to_stop_is_not_saved() {
     let id = script(&cluster, &[], text);
     assert_eq!(result(&cluster, &id), "partial\n143\n");
     assert!(names(&cluster, &id).is_empty());
+}
+
+/// A command worker, and a file to which its commands append words with `note`.
+struct Deploy {
+    worker: Process,
+    cluster: Cluster,
+}
+
+impl Deploy {
+    fn start(name: &str, grace: &str) -> Self {
+        let cluster = cluster(name, 1);
+        let note = format!("#!/bin/sh\necho \"$1\" >>'{}/notes'\n", cluster.dir().display());
+        write_executable(&cluster.dir().join("note"), &note);
+        Self { worker: Self::worker(&cluster, grace), cluster }
+    }
+
+    fn worker(cluster: &Cluster, grace: &str) -> Process {
+        let path = format!("{}:{}", cluster.dir().display(), path_with_raftq());
+        let args = ["worker", "--commands", "--slots=8", "--grace", grace, "--command-path", &path];
+        Process::start(cluster, "w.log", &args, &[])
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let text = std::fs::read_to_string(self.cluster.dir().join("notes")).unwrap_or_default();
+        let mut notes: Vec<String> = text.lines().map(String::from).collect();
+        notes.sort();
+        notes
+    }
+
+    /// Sends SIGTERM once there are so many notes.
+    fn stop_after(&self, count: usize) {
+        until("the steps run", || (self.notes().len() == count).then_some(()));
+        self.worker.terminate();
+    }
+}
+
+#[test]
+fn a_stopping_worker_ends_a_script_between_steps() {
+    let mut deploy = Deploy::start("steps deploy", "1h");
+    let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
+    let (wait, slow) = (gate.shell(), Gate::new(cluster, "slow"));
+    let step =
+        |name: &str, then: &str| format!("raftq step {name} -- sh -c \"note {name}; {then}\"");
+    let texts = [
+        format!("{}; raftq step a2 -- note a2 || note fallback", step("a1", &wait)),
+        format!(
+            "{}; raftq step b3 -- note b3",
+            step("b1", &format!("{wait}; raftq step b2 -- note b2"))
+        ),
+        format!(
+            "{} & {}; raftq step c3 -- note c3; wait",
+            step("c1", &slow.shell()),
+            step("c2", &wait)
+        ),
+        format!(
+            "n=$(raftq cursor n --default 1); for n in $(seq $n 2); do note d$n; \
+             {wait}; raftq cursor n $((n + 1)); done"
+        ),
+    ];
+    let mut jobs = texts.map(|text| script(cluster, &[], &text)).to_vec();
+    let text = format!("{}; raftq step e2 -- note e2", step("e1", &wait));
+    jobs.push(script(cluster, &["--at-most-once"], &text));
+    let text = "note endless; while sleep 0.1; do raftq cursor n 1; done";
+    let endless = script(cluster, &[], text);
+    deploy.stop_after(7);
+    let status = |id: &str| cluster.json(&["get", id])["status"].clone();
+    until("the worker is stopping", || (status(&endless) == "pending").then_some(()));
+    cluster.ok(&["cancel", &endless]);
+    gate.open();
+    until("the first job is requeued", || (status(&jobs[0]) == "pending").then_some(()));
+    assert_eq!(status(&jobs[2]), "running");
+    slow.open();
+    assert_eq!(deploy.worker.exit_code(), Some(0));
+    assert_eq!(deploy.notes(), ["a1", "b1", "b2", "c1", "c2", "d1", "e1", "e2", "endless"]);
+
+    deploy.worker = Deploy::worker(&deploy.cluster, "1h");
+    jobs.iter().for_each(|id| assert_eq!(result(&deploy.cluster, id), ""));
+    let all = ["a1", "a2", "b1", "b2", "b3", "c1", "c2", "c3", "d1", "d2", "e1", "e2", "endless"];
+    assert_eq!(deploy.notes(), all);
+}
+
+#[test]
+fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
+    let mut deploy = Deploy::start("steps kill-after", "0s");
+    let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
+    let (wait, options) = (gate.shell(), ["--kill-after", "1m"]);
+    let jobs = [
+        format!("raftq step x -- sh -c \"trap '' TERM; note 1; {wait}\""),
+        format!("trap '' TERM; raftq step x -- sh -c \"note 2; {wait}\""),
+        "raftq step x -- sh -c \"trap 'exit 0' TERM; note 3; sleep 600 & wait\"".into(),
+        "trap 'raftq cursor x 1; note cleaned; exit' TERM; note 4; sleep 600 & wait".into(),
+    ]
+    .map(|text| script(cluster, &options, &text));
+    deploy.stop_after(4);
+    until("the trap has run", || deploy.notes().contains(&"cleaned".into()).then_some(()));
+    until("the third job is requeued", || {
+        (cluster.json(&["get", &jobs[2]])["status"] == "pending").then_some(())
+    });
+    gate.open();
+    assert_eq!(deploy.worker.exit_code(), Some(0));
+    assert_eq!(jobs.map(|id| names(&deploy.cluster, &id).len()), [1, 1, 0, 1]);
+}
+
+#[test]
+fn a_step_has_kill_after_to_outlive_its_failed_script() {
+    let cluster = Cluster::start("steps background", 1, &[]);
+    let seconds = LINGER.as_secs() + 2;
+    let text = format!("sleep 600 & raftq step slow -- sleep {seconds} & exit 3");
+    let id = script(&cluster, &["--kill-after", "10m"], &text);
+    assert_eq!(failed(&cluster, &id)["exit_code"], 3);
+    assert_eq!(names(&cluster, &id), ["slow"]);
 }
 
 #[test]

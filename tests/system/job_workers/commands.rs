@@ -46,6 +46,11 @@ impl Process {
         until(text, || self.text().contains(text).then_some(()));
     }
 
+    pub(super) fn terminate(&self) {
+        let pid = self.child.id().to_string();
+        assert!(Command::new("sh").args(["-c", "kill $0", &pid]).status().unwrap().success());
+    }
+
     pub(super) fn exit_code(&mut self) -> Option<i32> {
         until("the process has exited", || self.child.try_wait().unwrap()).code()
     }
