@@ -64,7 +64,7 @@ pub(super) fn variables<'de, D: Deserializer<'de>>(
     let variables = Option::<Pairs>::deserialize(deserializer)?.map(|written| match written {
         Pairs::One(text) => text.parse().map(|variable| vec![variable]),
         Pairs::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
-        Pairs::Object(pairs) => pairs.into_iter().map(pair).collect(),
+        Pairs::Object(pairs) => present(pairs).map(pair).collect(),
     });
     variables.transpose().map_err(D::Error::custom)
 }
@@ -77,7 +77,7 @@ pub(super) fn metadata<'de, D: Deserializer<'de>>(
         Pairs::One(text) => text.parse().map(|entry| vec![entry]),
         Pairs::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
         Pairs::Object(pairs) => {
-            pairs.into_iter().map(|(name, value)| MetaEntry::new(name, value.text())).collect()
+            present(pairs).map(|(name, value)| MetaEntry::new(name, value.text())).collect()
         }
     });
     entries.transpose().map_err(D::Error::custom)
@@ -91,7 +91,7 @@ pub(super) fn needs<'de, D: Deserializer<'de>>(
         Pairs::One(text) => vec![text],
         Pairs::Many(texts) => texts,
         Pairs::Object(pairs) => {
-            pairs.into_iter().map(|(name, amount)| format!("{name}={}", amount.text())).collect()
+            present(pairs).map(|(name, amount)| format!("{name}={}", amount.text())).collect()
         }
     });
     let parse =
@@ -101,10 +101,15 @@ pub(super) fn needs<'de, D: Deserializer<'de>>(
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected an object of strings, or a list of NAME=VALUE")]
-enum Pairs {
+enum Pairs<V = Word> {
     One(String),
     Many(Vec<String>),
-    Object(BTreeMap<String, Word>),
+    Object(BTreeMap<String, Option<V>>),
+}
+
+/// Skips the members whose value is `null`.
+fn present<V>(object: BTreeMap<String, Option<V>>) -> impl Iterator<Item = (String, V)> {
+    object.into_iter().filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Reads a whole number. Also accepts `3.0`, because data analysis tools use floats for any column

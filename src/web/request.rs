@@ -192,9 +192,20 @@ impl Call {
     }
 }
 
-/// Parses JSON. An error names the key with the invalid value. Tracking keys is slow, so it is done
-/// in a second pass, only after an error.
+/// Parses JSON. Unless `T` gives every `null` a meaning, such keys count as missing.
 pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+    parse_exactly(body).or_else(|error| {
+        if !error.to_string().contains("invalid type: null") {
+            return Err(error);
+        }
+        serde_json::from_slice::<serde::de::IgnoredAny>(body)?;
+        parse_exactly(&super::null_members::blanked(body))
+    })
+}
+
+/// An error names the key with the invalid value. Tracking keys is slow, so it is done in a second
+/// pass, only after an error.
+fn parse_exactly<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         let mut body = serde_json::Deserializer::from_slice(body);
         match serde_path_to_error::deserialize::<_, T>(&mut body) {

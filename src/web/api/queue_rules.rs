@@ -16,11 +16,9 @@ use crate::wire::message::Refusal;
 #[schemars(rename = "QueueRules", extend("minProperties" = 1))]
 pub(super) struct RulesBody {
     /// Stop assigning jobs. `false` also ends a drain.
-    #[serde(deserialize_with = "present")]
     #[schemars(with = "bool")]
     paused: Option<bool>,
     /// Reject new jobs. `false` also ends a pause.
-    #[serde(deserialize_with = "present")]
     #[schemars(with = "bool")]
     draining: Option<bool>,
     /// Maximum number of running jobs.
@@ -38,7 +36,6 @@ pub(super) struct RulesBody {
     limit_per_group: Option<Option<u32>>,
     /// Start each group's jobs strictly in order. Requires `limit_per_group`, and ends when that
     /// limit is removed.
-    #[serde(deserialize_with = "present")]
     #[schemars(with = "bool")]
     ordered: Option<bool>,
     /// Maximum number of starts per period in each group.

@@ -277,7 +277,7 @@ fn invalid_requests_are_rejected_as_described() {
         ("PATCH", "queues/q", json!([true]), 400, "expected a JSON object"),
         ("PATCH", "queues/q", json!({}), 400, "nothing to change"),
         ("PATCH", "queues/q", json!({"paused": true, "limit": 0}), 400, "limit: "),
-        ("PATCH", "queues/q", json!({"paused": null}), 400, "paused: "),
+        ("PATCH", "queues/q", json!({"paused": null}), 400, "nothing to change"),
         ("PATCH", "queues/q", json!({"retain": {"count": 1, "age": "1h"}}), 400, "`age`"),
     ] {
         let answer = call(addr, method, path, &body);
@@ -290,6 +290,31 @@ fn invalid_requests_are_rejected_as_described() {
     assert_eq!((form.status, &form.json()["code"]), (415, &json!("INVALID_ARGUMENT")));
     let wrong = get(addr, "/api/v1/workers/w");
     assert_eq!(wrong.json()["message"], "method not allowed (allowed: PATCH)");
+}
+
+#[test]
+fn null_counts_as_missing_unless_it_removes_a_rule() {
+    let cluster = Cluster::start("web null", 1, &["--slots", "0"]);
+    let send = |method, path: &str, body: Value| {
+        let answer = call(cluster.addr(1), method, path, &body);
+        assert!(answer.status < 300, "{path} {body}: {}", answer.text());
+        answer.json()
+    };
+    let worker =
+        json!({"queues": ["q"], "slots": null, "tags": null, "kept": null, "resources": null});
+    let incarnation = send("POST", "workers/w:register", worker)["incarnation"].clone();
+    let beat = json!({"incarnation": incarnation, "jobs": null, "draining": null});
+    send("POST", "workers/w:heartbeat", beat);
+    let cron = json!({"spec": "@daily", "command": ["true"], "replace": null, "env": {"A": null}});
+    send("PUT", "crons/c", cron);
+    let job = json!({"queue": "other", "payload": {"kept": null}, "meta": {"a": null}});
+    let batch = send("POST", "jobs:batch", json!({"jobs": [job], "atomic": null}));
+    let job = cluster.json(&["get", batch["jobs"][0]["id"].as_str().unwrap()]);
+    assert_eq!(job["payload"], r#"{"kept":null}"#);
+    send("PATCH", "queues/other", json!({"limit": 1}));
+    assert!(cluster.ok(&["queue", "list"]).contains("limit=1"));
+    send("PATCH", "queues/other", json!({"limit": null, "paused": null, "ordered": null}));
+    assert!(!cluster.ok(&["queue", "list"]).contains("limit=1"));
 }
 
 #[test]
