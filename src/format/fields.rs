@@ -87,7 +87,7 @@ pub(super) fn metadata<'de, D: Deserializer<'de>>(
 pub(super) fn needs<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<NeedList>>, D::Error> {
-    let texts = Option::<Pairs>::deserialize(deserializer)?.map(|pairs| match pairs {
+    let texts = Option::<Pairs<Count>>::deserialize(deserializer)?.map(|pairs| match pairs {
         Pairs::One(text) => vec![text],
         Pairs::Many(texts) => texts,
         Pairs::Object(pairs) => {
@@ -207,6 +207,13 @@ enum Count {
 }
 
 impl Count {
+    fn text(self) -> String {
+        match self {
+            Self::Number(number) => number.to_string(),
+            Self::Text(text) => text,
+        }
+    }
+
     fn parse<T: FromStr>(self) -> Result<T, T::Err> {
         match self {
             Self::Number(number) => number.to_string().parse(),

@@ -1,5 +1,6 @@
 //! Resources as flags, as JSON and in words.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -19,9 +20,10 @@ use crate::types::Fence;
 pub struct NeedList(pub(crate) Needs);
 
 impl NeedList {
-    /// Merges lists. A later amount replaces an earlier one.
+    /// Merges lists. A later amount replaces an earlier one, and 0 removes it.
     pub(super) fn merge<'a>(lists: impl Iterator<Item = &'a Self>) -> Needs {
-        lists.flat_map(|list| list.0.iter()).map(|(name, it)| (name.to_owned(), it)).collect()
+        let all: BTreeMap<&str, u64> = lists.flat_map(|list| list.0.iter()).collect();
+        all.into_iter().filter(|(_, it)| *it > 0).map(|(name, it)| (name.to_owned(), it)).collect()
     }
 }
 
@@ -33,11 +35,26 @@ impl FromStr for NeedList {
             let (name, amount) = pair.split_once('=').ok_or(
                 "expected NAME=AMOUNT, such as gpu=1 or mem=24GiB; a job cannot choose its devices",
             )?;
-            Ok((name.trim().to_owned(), parse_amount(amount)?))
+            let need = (name.trim().to_owned(), parse_amount(amount)?);
+            thousandths_fault(name, amount).map_or(Ok(need), Err)
         };
         let needs = text.split(',').map(need).collect::<Result<Needs, String>>()?;
-        needs.fault().map_or(Ok(Self(needs)), Err)
+        let list = Self(needs);
+        Self::merge([&list].into_iter()).fault().map_or(Ok(list), Err)
     }
+}
+
+/// Explains an amount of processors such as `500m`, which Kubernetes reads as thousandths.
+fn thousandths_fault(name: &str, amount: &str) -> Option<String> {
+    let (name, amount) = (name.trim(), amount.trim());
+    let is_processor =
+        ["cpu", "core", "gpu", "thread"].iter().any(|it| name.trim_end_matches('s').ends_with(it));
+    let count =
+        parse_amount(amount).ok().filter(|_| is_processor && amount.ends_with(['m', 'M']))?;
+    Some(format!(
+        "{name}={amount} would mean {count}, because m stands for MiB: write a whole number, and \
+         count in thousandths on both workers and jobs if you need fractions"
+    ))
 }
 
 impl fmt::Display for NeedList {
@@ -53,6 +70,8 @@ pub(crate) fn declared(flags: &[String]) -> Result<Resources, String> {
         let (name, value) = flag.split_once('=').ok_or_else(|| {
             format!("{flag:?} has no value: write for example gpu=0,1 or mem=64GiB")
         })?;
+        // A node that has this flag must still start.
+        thousandths_fault(name, value).inspect(|fault| log::warn!("--resource {fault}"));
         if resources.insert(name.trim().to_owned(), value.parse()?).is_some() {
             return Err(format!("{name} is declared twice: list all devices in one flag"));
         }
@@ -151,9 +170,20 @@ mod tests {
         for text in ["gpu=1,mem=24GiB", "mem=1.5GiB", "mem=2000000000", "scratch=1048576"] {
             assert_eq!(text.parse::<NeedList>().unwrap().to_string(), text);
         }
-        for (text, expected) in [("gpu", "NAME=AMOUNT"), ("gpu=0", "1 to"), ("gpu=1,2", "devices")]
+        for (text, expected) in
+            [("gpu", "NAME=AMOUNT"), ("mem=24", "add a unit"), ("gpu=1,2", "devices")]
         {
             assert!(text.parse::<NeedList>().unwrap_err().contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn thousandths_of_a_processor_are_rejected() {
+        for text in ["cpu=500m", "cpus= 1500M", "cpu_cores=0.5m", "mem=1g,gpu=500m"] {
+            assert!(text.parse::<NeedList>().unwrap_err().contains("thousandths"), "{text}");
+        }
+        for name in ["mem", "scratch", "gpu_mem"] {
+            assert_eq!(format!("{name}=500m").parse::<NeedList>().unwrap().0.get(name), 500 << 20);
         }
     }
 

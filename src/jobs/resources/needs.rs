@@ -50,9 +50,11 @@ impl Needs {
         self.0.as_ref().map_or("", |all| &all.text)
     }
 
-    /// Returns these needs, with one added or replaced.
+    /// Returns these needs, with one added or replaced. An amount of 0 removes the need.
     pub(crate) fn with(&self, name: &str, amount: u64) -> Self {
-        self.iter().chain([(name, amount)]).map(|(name, it)| (name.to_owned(), it)).collect()
+        let others = self.iter().filter(|(other, _)| *other != name);
+        let all = others.chain((amount > 0).then_some((name, amount)));
+        all.map(|(name, it)| (name.to_owned(), it)).collect()
     }
 
     pub(crate) fn fault(&self) -> Option<String> {

@@ -114,6 +114,29 @@ fn text_pasted_from_a_chat_has_a_fence_comments_and_commas() {
 }
 
 #[test]
+fn a_sweep_mixes_rows_with_and_without_a_gpu() {
+    let options = JobOptions { need: Some(vec!["gpu=4".parse().unwrap()]), ..Default::default() };
+    let defaults = Defaults { options, ..Defaults::default() };
+    let needs = |need: &str| {
+        let line = format!(r#"{{"command":["a"],"need":{need}}}"#);
+        let item = Items::new(line.as_bytes(), &defaults).next_item().ok()??;
+        let setup = item.job.options.and_then(|options| options.setup.clone());
+        Some(setup.map(|setup| setup.need.to_string()).unwrap_or_default())
+    };
+    for (need, expected) in [
+        (r#"{"gpu":1.0}"#, Some("gpu=1")),
+        (r#"{"gpu":null,"mem":2147483648.0}"#, Some("gpu=4,mem=2GiB")),
+        (r#"{"gpu":0,"mem":0.0}"#, Some("")),
+        (r#""gpu=0""#, Some("")),
+        (r#"{"gpu":0.5}"#, None),
+        (r#"{"gpu":-1}"#, None),
+        (r#"{"cpu":"500m"}"#, None),
+    ] {
+        assert_eq!(needs(need).as_deref(), expected, "{need}");
+    }
+}
+
+#[test]
 fn printed_dictionaries_and_windows_paths_are_no_json() {
     refused(&Form::Json, "{'command': ['a']}", 1, "double quotes");
     refused(&Form::Json, r#"{"payload":"C:\data"}"#, 1, r"backslash as \\");
