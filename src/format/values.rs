@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::jobs::duration;
 use crate::jobs::job::{BODY_BYTES_MAX, Status};
+use crate::jobs::resources::parse_amount;
 use crate::types::NodeId;
 pub use crate::wire::address::{ADDRESSES_MAX, Addresses, address, addresses};
 
@@ -58,26 +59,13 @@ pub fn limit(text: &str) -> Result<Duration, String> {
     Ok(limit)
 }
 
-/// Parses a size such as `4096`, `16KiB` or `10kB`. The size must fit in 63 bits.
+/// Parses a size such as `4096`, `1.5GiB`, `24Gi` or `10kB`. The size must fit in 63 bits.
 pub fn size(text: &str) -> Result<u64, String> {
-    let wrong = || format!("invalid size `{text}`: write 4096, 16KiB, 64MiB or 1GiB");
-    let (number, unit) = leading_number(text).ok_or_else(wrong)?;
-    let factor: u64 = match unit.trim_start().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kib" | "k" => 1 << 10,
-        "mib" | "m" => 1 << 20,
-        "gib" | "g" => 1 << 30,
-        "tib" | "t" => 1 << 40,
-        "kb" => 1000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        _ => return Err(wrong()),
-    };
-    number
-        .checked_mul(factor)
-        .filter(|&bytes| bytes <= i64::MAX.unsigned_abs())
-        .ok_or_else(|| format!("`{text}` is too large"))
+    match parse_amount(text) {
+        Ok(bytes) if bytes <= i64::MAX.unsigned_abs() => Ok(bytes),
+        Ok(_) => Err(format!("`{text}` is too large")),
+        Err(_) => Err(format!("invalid size `{text}`: write 4096, 16KiB, 64MiB or 1GiB")),
+    }
 }
 
 /// Peers parsed from `1=HOST:PORT,2=HOST:PORT`. The node checks later that the peers form a valid
@@ -103,13 +91,6 @@ pub fn peers(text: &str) -> Result<Peers, String> {
         1..=ADDRESSES_MAX => Ok(Peers(list)),
         count => Err(format!("too many peers ({count}): at most {ADDRESSES_MAX} are allowed")),
     }
-}
-
-/// Splits off a leading number. Returns `None` if the number is missing or overflows.
-fn leading_number(text: &str) -> Option<(u64, &str)> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, rest) = text.split_at(digits);
-    Some((number.parse().ok()?, rest))
 }
 
 pub fn payload(text: &str) -> Result<usize, String> {

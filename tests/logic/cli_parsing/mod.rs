@@ -82,10 +82,13 @@ fn sizes_are_binary_or_decimal_as_written() {
         ("64mib", 64 << 20),
         ("1 GiB", 1 << 30),
         ("10MB", 10_000_000),
+        ("0.5MiB", 512 << 10),
+        ("1Mi", 1 << 20),
+        ("1.5g", 1536 << 20),
     ] {
         assert_eq!(values::size(text), Ok(bytes), "{text}");
     }
-    for wrong in ["", "MiB", "1.5MiB", "-1", "12xyz", "9999999999TiB"] {
+    for wrong in ["", "MiB", "1.5", "-1", "12xyz", "9999999999TiB"] {
         assert!(values::size(wrong).is_err(), "{wrong:?}");
     }
 }
