@@ -8,8 +8,8 @@ use crate::jobs::cron::CronOrigin;
 use crate::jobs::metadata::{Metadata, variable_suffix};
 use crate::jobs::resources::Resources;
 
-/// Metadata that also sets the variables that OpenTelemetry reads (W3C Trace Context).
-const TRACE_CONTEXT: [&str; 2] = ["TRACEPARENT", "TRACESTATE"];
+/// Metadata that also sets the variables that OpenTelemetry reads (W3C Trace Context, Baggage).
+const TRACE_CONTEXT: [&str; 3] = ["TRACEPARENT", "TRACESTATE", "BAGGAGE"];
 
 /// The resource whose devices also set the variable that CUDA reads.
 const GPU: &str = "gpu";
@@ -95,5 +95,11 @@ mod tests {
         assert_eq!(variables.len(), 4);
         assert!(variables.keys().all(|name| is_job_specific(OsStr::new(name))));
         assert!(!is_job_specific(OsStr::new("RAFTQ_SLOTS")));
+    }
+
+    #[test]
+    fn baggage_sets_the_variable_of_opentelemetry() {
+        let meta: Metadata = [("baggage", "tenant=ada")].into_iter().collect();
+        assert_eq!(of(&meta, None)["BAGGAGE"], "tenant=ada");
     }
 }
