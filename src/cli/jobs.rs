@@ -497,7 +497,8 @@ fn describe(
         let cut = if job.output_cut { " (shortened)" } else { "" };
         out.line(&format!("output{cut}:"))?;
         for shown in readable(&job.output, out.colours()).lines() {
-            out.line(&format!("  {shown}"))?;
+            // `line` would replace the colours.
+            out.bytes(format!("  {shown}\n").as_bytes())?;
         }
     }
     Ok(())

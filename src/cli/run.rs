@@ -14,6 +14,7 @@ use crate::cli::node::join;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help};
+use crate::jobs::terminal::printable;
 use crate::worker::guard::reset_inherited_signals;
 
 /// Runs the program with these arguments (the first is its own name).
@@ -145,11 +146,33 @@ fn report_parse_error(error: &clap::Error) -> Exit {
 
 /// Sends the log to stderr, at `level` unless `RUST_LOG` says otherwise.
 fn start_logging(level: &str) {
-    let started =
-        env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
-            .format_timestamp_millis()
-            .try_init();
-    if let Err(error) = started {
-        narrate(&format!("raftq: cannot start logging: {error}"));
+    let logger = env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
+        .format_timestamp_millis()
+        .build();
+    let level = logger.filter();
+    match log::set_boxed_logger(Box::new(PrintableLog(logger))) {
+        Ok(()) => log::set_max_level(level),
+        Err(error) => narrate(&format!("raftq: cannot start logging: {error}")),
     }
+}
+
+/// Replaces control characters, because a record may quote a job or a client.
+struct PrintableLog(env_logger::Logger);
+
+impl log::Log for PrintableLog {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        self.0.enabled(metadata)
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        if self.enabled(record.metadata()) {
+            let text = printable(&record.args().to_string());
+            let metadata = record.metadata().clone();
+            self.0.log(
+                &log::Record::builder().metadata(metadata).args(format_args!("{text}")).build(),
+            );
+        }
+    }
+
+    fn flush(&self) {}
 }

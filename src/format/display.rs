@@ -1,11 +1,12 @@
 //! Formats times, command arguments and free text for display.
 
+use crate::jobs::terminal::is_control;
 use crate::types::Millis;
 
 /// Replaces control characters with `?`, so that text cannot move a terminal's cursor.
 #[must_use]
 pub fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
+    text.chars().map(|c| if is_control(c) { '?' } else { c }).collect()
 }
 
 #[must_use]
@@ -95,6 +96,7 @@ mod tests {
     #[test]
     fn cells_cannot_move_the_cursor() {
         assert_eq!(plain("a\u{1b}[2Jb\r\nc"), "a?[2Jb??c");
+        assert_eq!(plain("a\u{202e}\u{2028}\u{2066}\u{9b}שלום"), "a????שלום");
     }
 
     #[test]

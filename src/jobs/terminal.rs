@@ -14,6 +14,19 @@ pub enum Colours {
     Dropped,
 }
 
+/// Returns whether a character can move the cursor, break a line or reorder the text around it.
+pub(crate) fn is_control(c: char) -> bool {
+    // Unicode's property `Bidi_Control`, and the line and paragraph separators.
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Replaces the control characters other than tabs and newlines with `?`.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(|c| is_control(c) && !matches!(c, '\t' | '\n'), "?")
+}
+
 /// Removes the text that carriage returns overwrite, and returns the rest of each line. A carriage
 /// return with no text after it, as in CRLF, overwrites nothing.
 pub fn surviving(bytes: &[u8]) -> impl Iterator<Item = Range<usize>> {
@@ -54,7 +67,7 @@ pub fn readable(bytes: &[u8], colours: Colours) -> String {
                 }
                 ESCAPE if len.is_some() => {}
                 BELL | '\r' | '\n' => {}
-                other if other.is_control() && other != '\t' => text.push('?'),
+                other if is_control(other) && other != '\t' => text.push('?'),
                 other => text.push(other),
             }
         }

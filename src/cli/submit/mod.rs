@@ -39,6 +39,7 @@ use crate::format::json::{JobShape, SubmittedShape};
 use crate::format::times;
 use crate::jobs::job::{BODY_BYTES_MAX, Body, JobView, NewJob, Status};
 use crate::jobs::output_layout::Stream;
+use crate::jobs::terminal::is_control;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::Submitted;
 
@@ -440,5 +441,33 @@ fn explain(failure: Failure, id: JobId, args: &SubmitArgs, session: &Session) ->
     let message = format!("it is unknown whether job {id} was accepted: {}", failure.message);
     Failure::new(Exit::Unknown, message)
         .hint(format!("Check:                       {program} get {id}"))
-        .hint(format!("Or resubmit (no duplicates): {again}"))
+        .hint(format!("Or resubmit (no duplicates): {}", with_printf(&again)))
+}
+
+/// Rewrites the control characters in a shell's single quotes, so that the command stays exact when
+/// it is printed.
+fn with_printf(command: &str) -> String {
+    let each = |c: char| match is_control(c) && !matches!(c, '\t' | '\n') {
+        true => {
+            let octal: Vec<String> =
+                c.to_string().bytes().map(|it| format!("\\{it:03o}")).collect();
+            format!(r#"'"$(printf '{}')"'"#, octal.concat())
+        }
+        false => c.to_string(),
+    };
+    command.chars().map(each).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_with_control_characters_can_be_copied() {
+        let word = "it's\u{1b}[2J\r\n\u{202e}";
+        let command = with_printf(&command_line(&["printf".into(), "%s".into(), word.into()]));
+        assert_eq!(crate::jobs::terminal::printable(&command), command);
+        let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
+        assert_eq!(output.stdout, word.as_bytes());
+    }
 }

@@ -9,6 +9,7 @@ use crate::cli::support::session::Session;
 use crate::format::display::command_line;
 use crate::jobs::job::{Body, JobView, NewJob, Status};
 use crate::jobs::options::Options;
+use crate::jobs::terminal::is_control;
 use crate::types::JobId;
 
 /// Maximum characters shown of the other job's command or payload.
@@ -67,7 +68,7 @@ fn excerpt(text: &str) -> String {
             shown.push_str("...");
             break;
         }
-        if c.is_control() {
+        if is_control(c) {
             shown.extend(c.escape_default());
         } else {
             shown.push(c);

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::path::Path;
 
+use crate::jobs::terminal::printable;
 use crate::wire::message::{Code, Refusal};
 
 /// The exit code of the program. Scripts depend on these numbers, so they never change.
@@ -127,9 +128,9 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Writes a line to stderr, ignoring write errors.
+/// Writes a line to stderr, ignoring write errors. Control characters are replaced.
 pub fn narrate(text: &str) {
-    writeln!(io::stderr().lock(), "{text}").ok();
+    writeln!(io::stderr().lock(), "{}", printable(text)).ok();
 }
 
 /// Whether a failed request could have changed something.

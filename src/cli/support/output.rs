@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::cli::support::exit::Failure;
 use crate::format::display::plain;
-use crate::jobs::terminal::Colours;
+use crate::jobs::terminal::{Colours, is_control, printable};
 
 /// Buffered stdout. Call [`Out::flush`] before waiting for anything.
 pub struct Out {
@@ -37,8 +37,9 @@ impl Out {
         self.colours
     }
 
+    /// Writes a line. Control characters are replaced, because the text may come from any user.
     pub fn line(&mut self, text: &str) -> Result<(), Failure> {
-        writeln!(self.sink, "{text}").map_err(|error| Failure::stdout(&error))
+        writeln!(self.sink, "{}", printable(text)).map_err(|error| Failure::stdout(&error))
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
@@ -50,7 +51,17 @@ impl Out {
         let text = serde_json::to_string(object).map_err(|error| {
             Failure::other(format!("cannot write the response as JSON: {error}"))
         })?;
-        self.line(&text)
+        // `serde_json` escapes only the controls below U+0020. The others occur only in strings.
+        let mut line = String::with_capacity(text.len() + 1);
+        for c in text.chars() {
+            if is_control(c) {
+                write!(line, "\\u{:04x}", u32::from(c)).ok();
+            } else {
+                line.push(c);
+            }
+        }
+        line.push('\n');
+        self.bytes(line.as_bytes())
     }
 
     pub fn flush(&mut self) -> Result<(), Failure> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::cli::support::exit::narrate;
 use crate::clock;
+use crate::format::display::plain;
 
 /// Minimum interval between lines if stderr is not a terminal.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -38,7 +39,7 @@ impl Progress {
             return;
         }
         if self.is_terminal {
-            let mut stderr = io::stderr().lock();
+            let (mut stderr, text) = (io::stderr().lock(), plain(text));
             // A closed stderr is no reason to stop.
             write!(stderr, "{EMPTY_LINE}raftq: {text}").and_then(|()| stderr.flush()).ok();
         } else {

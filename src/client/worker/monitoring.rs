@@ -9,6 +9,7 @@ use crate::client::moment::Moment;
 use crate::client::worker::context::Context;
 use crate::client::worker_protocol::Ask;
 use crate::jobs::next_step::NextStep;
+use crate::jobs::terminal::printable;
 
 /// Minimum time between two warnings about an outage.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
@@ -16,7 +17,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Logs a failed attempt: as an error if the job fails with it, and otherwise as a warning.
 pub(super) fn log_failure(job: &Context, error: &str, next: NextStep) {
     let (level, text) = describe_failure(job, error, next);
-    log::log!(level, "{text}");
+    log::log!(level, "{}", printable(&text));
 }
 
 fn describe_failure(job: &Context, error: &str, next: NextStep) -> (Level, String) {

@@ -1,5 +1,7 @@
 //! Formats aligned tables and `key=value` lines in plain ASCII.
 
+use crate::jobs::terminal::is_control;
+
 /// Maximum characters per cell. Longer text is truncated and marked.
 const CELL_CHARS_MAX: usize = 64;
 
@@ -56,7 +58,7 @@ fn quoted(value: &str) -> String {
 #[must_use]
 pub fn plain(text: &str, chars_max: usize) -> String {
     let shown: String =
-        text.chars().take(chars_max).map(|c| if c.is_control() { '.' } else { c }).collect();
+        text.chars().take(chars_max).map(|c| if is_control(c) { '.' } else { c }).collect();
     if text.chars().nth(chars_max).is_some() { format!("{shown}~") } else { shown }
 }
 

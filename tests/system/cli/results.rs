@@ -106,3 +106,31 @@ fn a_worker_token_reads_the_inputs_of_its_own_attempts_only() {
     async_std::task::block_on(worker.run_until(finished)).unwrap();
     assert_eq!(admin.result(sum).unwrap().len(), 2 * 49_999);
 }
+
+#[test]
+fn text_from_a_job_cannot_control_the_terminal() {
+    let cluster = Cluster::start("control characters", 1, &[]);
+    let (program, name) = ("./a\u{1b}]0;title\u{7}\u{9b}b\u{202e}", "c\u{202e}d\u{2028}e\u{2066}");
+    let id = cluster.ok(&["submit", "--group", name, "--unique", name, "--", program]);
+    let id = id.trim();
+    let commands: [&[&str]; 10] = [
+        &["wait", id],
+        &["result", id],
+        &["get", id],
+        &["get", id, "--json"],
+        &["show", id],
+        &["why", id],
+        &["list"],
+        &["dead", "list"],
+        &["workflow", "show", id],
+        &["submit", "--wait", "--", program],
+    ];
+    for args in commands {
+        let output = cluster.raftq(args);
+        assert!(matches!(output.status.code(), Some(0 | 8)), "{args:?}: {output:?}");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        let controls = ['\u{1b}', '\u{7}', '\u{9b}', '\u{202e}', '\u{2028}', '\u{2066}'];
+        assert!(!text.is_empty() && !text.contains(controls), "{args:?}: {text:?}");
+    }
+    assert_eq!(cluster.json(&["get", id])["group"], name);
+}
