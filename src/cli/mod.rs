@@ -72,6 +72,7 @@ use crate::cli::service::ServiceVerb;
 use crate::cli::show::ShowArgs;
 use crate::cli::sim::SimArgs;
 use crate::cli::submit::SubmitArgs;
+use crate::cli::submit::placement::Placement;
 use crate::cli::support::addresses::Target;
 use crate::cli::support::exit::{Exit, Failure};
 use crate::cli::support::output::Out;
@@ -312,10 +313,16 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
         }
         Verb::Show(args) => show::run(args, &session()?, out),
         Verb::Sim(args) => sim::run(args, json, out),
-        Verb::Submit(args) => match args.source() {
-            Some(source) => submit::batch::run(source, args, &session()?, out),
-            None => submit::run(args, &session()?, out),
-        },
+        Verb::Submit(args) => {
+            let matches = matches.subcommand_matches("submit").expect("this is submit");
+            let mut args = args.clone();
+            let placement = Placement::take(matches, &mut args);
+            placement.require_csv(&args)?;
+            match args.source() {
+                Some(file) => submit::batch::run_placed(file, &args, &placement, &session()?, out),
+                None => submit::run(&args, &session()?, out),
+            }
+        }
         Verb::Token(args) => token::run(args, &session()?, out),
         Verb::Top(args) => top::run(args, &session()?, out),
         Verb::Wait(args) => jobs::wait(args, &session()?, out),

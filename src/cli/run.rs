@@ -11,6 +11,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use crate::cli::config::flags;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
+use crate::cli::submit::placement::Placement;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help};
@@ -75,7 +76,8 @@ fn limit_executor(verb: &Verb) {
 
 /// Parses a command line. The matches have the flags that are not fields of [`Cli`].
 fn parse(args: Vec<OsString>) -> Result<(Cli, ArgMatches), clap::Error> {
-    let matches = help::grouped(Cli::command(), &GROUPS).try_get_matches_from(args)?;
+    let command = Cli::command().mut_subcommand("submit", Placement::allow);
+    let matches = help::grouped(command, &GROUPS).try_get_matches_from(args)?;
     let cli = Cli::from_arg_matches(&matches);
     Ok((cli.map_err(|error| error.format(&mut Cli::command()))?, matches))
 }

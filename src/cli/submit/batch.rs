@@ -11,6 +11,7 @@ use crate::cli::submit::atomic;
 use crate::cli::submit::batch_lines::{Defaults, Form, Item, Items};
 use crate::cli::submit::local_options::resolve;
 use crate::cli::submit::past_start_times::PastStartTimes;
+use crate::cli::submit::placement::{NO_PLACEMENT, Placement};
 use crate::cli::submit::template::reject_placeholders;
 use crate::cli::submit::unique_conflicts::Keys;
 use crate::cli::submit::{self, SubmitArgs};
@@ -47,8 +48,18 @@ const WAITED_MAX: usize = 10_000_000;
 const NEEDS_SHOWN_MAX: usize = 16;
 
 pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
+    run_placed(source, args, &NO_PLACEMENT, session, out)
+}
+
+pub(in crate::cli) fn run_placed(
+    source: &Path,
+    args: &SubmitArgs,
+    placement: &Placement,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let args = &args.with_full_ids(session)?;
-    let form = form(args)?;
+    let form = form(args, placement)?;
     let mut input = Input::open(source)?;
     times::hold_now();
     // Validate the defaults here, to report an error once instead of for each line.
@@ -60,9 +71,9 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
     let options = JobOptions { replace: args.replace.then_some(true), group, ..options };
     let defaults = Defaults { queue: args.queue.clone(), options, form };
     if args.atomic {
-        return run_atomic(input, &defaults, args, session, out);
+        return run_atomic(Items::placed(input, &defaults, placement), args, session, out);
     }
-    let mut checked = Items::new(&mut input, &defaults);
+    let mut checked = Items::placed(&mut input, &defaults, placement);
     let mut total = 0;
     while checked.next_item()?.is_some() {
         total += 1;
@@ -79,19 +90,18 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
     let deadline = Deadline::after(session.limit());
     let mut sender = Sender::new(session, args.wait, deadline);
     sender.count = Count::begin(total, args.progress);
-    let mut items = Items::new(&input.file, &defaults);
+    let mut items = Items::placed(&input.file, &defaults, placement);
     sender.send_all(&mut items, out).inspect_err(|_| sender.name_from(0))?;
     sender.finish(args, out)
 }
 
 fn run_atomic(
-    input: Input,
-    defaults: &Defaults,
+    mut items: Items<'_, Input>,
     args: &SubmitArgs,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
-    let items = atomic::collect(&mut Items::new(input, defaults))?;
+    let items = atomic::collect(&mut items)?;
     if items.is_empty() {
         narrate("raftq: nothing to submit: the batch is empty");
         return Ok(Exit::Ok);
@@ -412,14 +422,14 @@ fn payload_template(text: &str, args: &SubmitArgs) -> Result<String, Failure> {
         .map_err(|_binary| Failure::usage("with --csv, the payload must be UTF-8 text"))
 }
 
-fn form(args: &SubmitArgs) -> Result<Form, Failure> {
+fn form(args: &SubmitArgs, placement: &Placement) -> Result<Form, Failure> {
     if args.csv.is_some() {
         let JobOptions { unique, group, chdir, env, .. } = args.options.clone();
         let payload =
             args.payload.as_deref().map(|text| payload_template(text, args)).transpose()?;
         // Without a command, the rows become payloads, which only make sense in a named queue.
-        let has_payloads =
-            payload.is_some() || args.command.is_empty() && args.queue != QueueName::default();
+        let has_queue = args.queue != QueueName::default() || placement.has_queue();
+        let has_payloads = payload.is_some() || args.command.is_empty() && has_queue;
         let command = (!has_payloads).then(|| args.command.clone());
         return Ok(Form::Csv(Box::new(JobOptions {
             payload,

@@ -6,6 +6,7 @@ use crate::cli::submit::csv_rows::Rows;
 use crate::cli::submit::json_objects;
 use crate::cli::submit::json_objects::Objects;
 use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::placement::{NO_PLACEMENT, Placement};
 use crate::cli::submit::shell_lines::Commands;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::session::Session;
@@ -81,10 +82,14 @@ enum Jobs<'a> {
 
 impl<'a, R: Read> Items<'a, R> {
     pub fn new(source: R, defaults: &'a Defaults) -> Self {
+        Self::placed(source, defaults, &NO_PLACEMENT)
+    }
+
+    pub(super) fn placed(source: R, defaults: &'a Defaults, placement: &'a Placement) -> Self {
         let jobs = match &defaults.form {
             Form::Json => Jobs::Json(Objects::default()),
             Form::Shell => Jobs::Shell(Commands::default()),
-            Form::Csv(pattern) => Jobs::Csv(Box::new(Rows::new(pattern))),
+            Form::Csv(pattern) => Jobs::Csv(Box::new(Rows::new((&**pattern, placement)))),
         };
         Self { text: TextStream::new(source), defaults, jobs }
     }

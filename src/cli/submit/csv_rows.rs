@@ -5,7 +5,7 @@ use std::io::Read;
 
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 
-use crate::cli::submit::template::Template;
+use crate::cli::submit::template::{Pattern, Template};
 use crate::cli::support::text_stream::{TextStream, bounded};
 use crate::format::job_options::JobOptions;
 
@@ -17,7 +17,7 @@ const SEPARATORS: [u8; 4] = *b"|,;\t";
 const TITLE_ROWS_MAX: usize = 10;
 
 pub(in crate::cli) struct Rows<'a> {
-    pattern: &'a JobOptions,
+    pattern: Pattern<'a>,
     header: Option<Header>,
 }
 
@@ -36,7 +36,7 @@ struct Header {
 }
 
 impl<'a> Rows<'a> {
-    pub(in crate::cli) fn new(pattern: &'a JobOptions) -> Self {
+    pub(in crate::cli) fn new(pattern: Pattern<'a>) -> Self {
         Self { pattern, header: None }
     }
 
@@ -77,7 +77,7 @@ impl Header {
     /// Finds the header: the first row that has every column the job needs. The header must have
     /// more names than any earlier row, so that a data row is not mistaken for it.
     fn find(
-        pattern: &JobOptions,
+        pattern: Pattern<'_>,
         text: &mut TextStream<impl Read>,
         line: &mut u64,
     ) -> Result<Option<Self>, String> {
@@ -101,7 +101,8 @@ impl Header {
             }
             match Template::new(pattern, &names) {
                 Ok(template) => {
-                    let takes_whole_rows = pattern.command.is_none() && pattern.payload.is_none();
+                    let takes_whole_rows =
+                        pattern.0.command.is_none() && pattern.0.payload.is_none();
                     let mut header = Self {
                         parser,
                         may_be_title: takes_whole_rows && names.len() == 1 && named.is_none(),
@@ -130,7 +131,7 @@ impl Header {
     /// If one of the next rows names those columns, that row becomes the header.
     fn skip_padded_titles(
         &mut self,
-        pattern: &JobOptions,
+        pattern: Pattern<'_>,
         text: &mut TextStream<impl Read>,
         line: &mut u64,
     ) -> Result<(), String> {

@@ -8,6 +8,7 @@ mod json_objects;
 pub(super) mod local_options;
 mod past_start_times;
 mod payload_template;
+pub(super) mod placement;
 mod shell_lines;
 mod template;
 pub mod unique_conflicts;
@@ -127,9 +128,9 @@ pub struct SubmitArgs {
     /// by the cell in the column `name`. A cell is never split into words. Write {name?} to allow
     /// an empty cell.
     ///
-    /// Placeholders also work in --meta and --payload. If the payload is JSON, such as
-    /// '{"to":"{email}"}', cells are escaped. With --queue and neither a command nor --payload,
-    /// each row becomes a payload: a JSON object of its cells.
+    /// Placeholders also work in --queue, --tag, --slots, --need, --meta and --payload. If the
+    /// payload is JSON, such as '{"to":"{email}"}', cells are escaped. With --queue and neither a
+    /// command nor --payload, each row becomes a payload: a JSON object of its cells.
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "id"])]
     pub csv: Option<PathBuf>,
 

@@ -1,11 +1,15 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
 use crate::cli::submit::payload_template::PayloadTemplate;
+use crate::cli::submit::placement::Placement;
 use crate::cli::submit::word::{Word, columns, has_placeholder};
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
 use crate::format::variable::Variable;
+
+/// The arguments of `submit --csv` that may contain placeholders.
+pub(in crate::cli) type Pattern<'a> = (&'a JobOptions, &'a Placement);
 
 /// The parts of a job that may contain placeholders.
 pub(in crate::cli) struct Template {
@@ -17,10 +21,15 @@ pub(in crate::cli) struct Template {
     group: Option<Word>,
     chdir: Option<Word>,
     env: Vec<(String, Word)>,
+    placement: Placement<Word>,
 }
 
 impl Template {
-    pub(in crate::cli) fn new(pattern: &JobOptions, names: &[String]) -> Result<Self, String> {
+    pub(in crate::cli) fn new(
+        (pattern, placement): Pattern<'_>,
+        names: &[String],
+    ) -> Result<Self, String> {
+        let placement = placement.parse(names)?;
         let word = |text: &str| Word::new(text, names);
         let words = pattern.command.as_deref().unwrap_or_default();
         let command: Vec<Word> = words.iter().map(|text| word(text)).collect::<Result<_, _>>()?;
@@ -43,6 +52,7 @@ impl Template {
         let uses_column = (command.iter())
             .chain([&unique, &group, &chdir].into_iter().flatten())
             .chain(env.iter().chain(&meta).map(|(_, word)| word))
+            .chain(placement.values().map(|(_, word)| word))
             .any(|word| word.column().is_some());
         if payload.as_ref().is_some_and(|payload| !payload.uses_column() && !uses_column) {
             return Err(format!(
@@ -92,7 +102,7 @@ impl Template {
                 ));
             }
         }
-        Ok(Self { command, payload, meta, unique, group, chdir, env })
+        Ok(Self { command, payload, meta, unique, group, chdir, env, placement })
     }
 
     pub(in crate::cli) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
@@ -121,7 +131,7 @@ impl Template {
             group: group.transpose()?,
             chdir: self.chdir.as_ref().map(fill).transpose()?,
             env: Some(self.env.iter().map(variable).collect::<Result<_, _>>()?),
-            ..JobOptions::default()
+            ..self.placement.fill(cells)?
         })
     }
 }

@@ -144,6 +144,13 @@ fn printed_dictionaries_and_windows_paths_are_no_json() {
 }
 
 #[test]
+fn a_line_break_in_a_cell_becomes_lf() {
+    for file in saved_again("note\n\"two\nlines\"\n") {
+        assert_eq!(words(&csv(&["a", "{note}"]), file), [["a", "two\nlines"]]);
+    }
+}
+
+#[test]
 fn german_excel_writes_semicolons_and_empty_rows() {
     let form = csv(&["./bill", "{kunden_name}", "--sum={Betrag}"]);
     let file = "\u{feff}Kunden Name;Betrag;\r\nMüller, Jo;1.234,50;\r\n;;\r\n";

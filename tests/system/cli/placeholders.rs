@@ -45,3 +45,37 @@ fn csv_lines_may_end_in_a_separator() {
         assert!(stderr(&output).contains(&error), "{}", stderr(&output));
     }
 }
+
+#[test]
+fn cells_choose_the_queue_tags_slots_and_needs() {
+    let cluster = Cluster::start("csv placement", 1, &["--slots", "0"]);
+    let flags = "--queue=q-{queue} --tag=linux --tag=zone={zone?} --slots={cores?} \
+                 --need=gpu={gpus?},mem=1GiB";
+    let submit = |source: &str, rows: &str| {
+        let args: Vec<&str> = ["submit", source].into_iter().chain(flags.split(' ')).collect();
+        cluster.raftq_in(&args, format!("queue,zone,cores,gpus\n{rows}").as_bytes())
+    };
+    let output = submit("--csv=-", "a,eu,4.0,2.0\nb,,,0\nc,,1,\n");
+    let placement = |id| {
+        let job = cluster.json(&["get", id]);
+        ["queue", "tags", "slots", "need"].map(|key| job[key].to_string()).join(" ")
+    };
+    let expected = [
+        r#""q-a" ["linux","zone=eu"] 4 {"gpu":2,"mem":1073741824}"#,
+        r#""q-b" ["linux"] null {"mem":1073741824}"#,
+        r#""q-c" ["linux"] null {"mem":1073741824}"#,
+    ];
+    let ids = stdout(&output);
+    assert_eq!(ids.lines().map(placement).collect::<Vec<_>>(), expected, "{}", stderr(&output));
+    for (source, rows, error) in [
+        ("--csv=-", "a,,1,1\na,,many,1\n", "line 3 of the batch: slots `many`"),
+        ("--csv=-", "a,,1,\"1,disk=9\"\n", "has a comma"),
+        ("--csv=-", ",,1,1\n", "the cell of {queue} is empty"),
+        ("--lines=-", "", "only --csv fills placeholders"),
+        ("--payload=x", "", "only --csv fills placeholders"),
+    ] {
+        let output = submit(source, rows);
+        assert_eq!(output.status.code(), Some(2));
+        assert!(stderr(&output).contains(error), "{}", stderr(&output));
+    }
+}

@@ -1,0 +1,150 @@
+//! CSV placeholders in `--queue`, `--tag`, `--slots` and `--need`, which say where a job runs.
+//!
+//! These flags have types that cannot hold a placeholder. So their parsers accept one, and
+//! [`Placement`] takes the text from the command line.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use clap::{ArgMatches, Command};
+
+use crate::cli::submit::SubmitArgs;
+use crate::cli::submit::word::Word;
+use crate::cli::support::exit::Failure;
+use crate::format::job_options::JobOptions;
+use crate::format::resources::NeedList;
+use crate::jobs::resources::Needs;
+use crate::types::{QueueName, Tag};
+
+/// All values of each flag that has a placeholder in any value.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Placement<T = String> {
+    queue: Vec<T>,
+    tags: Vec<T>,
+    slots: Vec<T>,
+    needs: Vec<T>,
+}
+
+pub(super) static NO_PLACEMENT: Placement =
+    Placement { queue: Vec::new(), tags: Vec::new(), slots: Vec::new(), needs: Vec::new() };
+
+/// No valid value of these flags has a brace.
+fn is_template(text: &str) -> bool {
+    text.contains('{')
+}
+
+/// Returns a parser that yields `stand_in` for a template.
+fn or_template<T>(stand_in: T) -> impl Fn(&str) -> Result<T, String> + Clone
+where
+    T: FromStr<Err: Display> + Clone,
+{
+    move |text| match is_template(text) {
+        true => Ok(stand_in.clone()),
+        false => text.parse().map_err(|why: T::Err| why.to_string()),
+    }
+}
+
+impl Placement {
+    /// Lets the flags of `submit` accept placeholders.
+    pub(in crate::cli) fn allow(submit: Command) -> Command {
+        submit.mut_args(|arg| match arg.get_id().as_str() {
+            "queue" => arg.value_parser(or_template(QueueName::default())),
+            "tags" => arg.value_parser(or_template(Tag::new("template").expect("it is a tag"))),
+            "slots" => arg.value_parser(or_template(1_u32)),
+            "need" => arg.value_parser(or_template(NeedList(Needs::NONE))),
+            _ => arg,
+        })
+    }
+
+    /// Takes the templates from the arguments of `submit`, and removes their stand-ins from `args`.
+    pub(in crate::cli) fn take(matches: &ArgMatches, args: &mut SubmitArgs) -> Self {
+        let values = |id| {
+            let values = matches.get_raw(id).into_iter().flatten();
+            let values: Vec<String> = values.map(|it| it.to_string_lossy().into_owned()).collect();
+            if values.iter().any(|it| is_template(it)) { values } else { Vec::new() }
+        };
+        let [queue, tags, slots, needs] = ["queue", "tags", "slots", "need"].map(values);
+        args.options.tags.take_if(|_| !tags.is_empty());
+        args.options.slots.take_if(|_| !slots.is_empty());
+        args.options.need.take_if(|_| !needs.is_empty());
+        let needs = needs.iter().flat_map(|list| list.split(',')).map(String::from).collect();
+        Self { queue, tags, slots, needs }
+    }
+
+    /// Rejects placeholders unless the jobs come from a table.
+    pub(in crate::cli) fn require_csv(&self, args: &SubmitArgs) -> Result<(), Failure> {
+        let mut all = self.values().filter(|(_, text)| is_template(text) && args.csv.is_none());
+        all.next().map_or(Ok(()), |(flag, text)| {
+            Err(Failure::usage(format!(
+                "--{flag} '{text}' has a placeholder, but only --csv fills placeholders"
+            )))
+        })
+    }
+
+    pub(super) fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub(super) fn parse(&self, names: &[String]) -> Result<Placement<Word>, String> {
+        let words = |texts: &[String]| -> Result<Vec<Word>, String> {
+            texts.iter().map(|text| Word::new(text, names)).collect()
+        };
+        Ok(Placement {
+            queue: words(&self.queue)?,
+            tags: words(&self.tags)?,
+            slots: words(&self.slots)?,
+            needs: words(&self.needs)?,
+        })
+    }
+}
+
+impl<T> Placement<T> {
+    /// Returns each value with the name of its flag.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&'static str, &T)> {
+        let Self { queue, tags, slots, needs } = self;
+        let flags = [("queue", queue), ("tag", tags), ("slots", slots), ("need", needs)];
+        flags.into_iter().flat_map(|(flag, values)| values.iter().map(move |it| (flag, it)))
+    }
+}
+
+impl Placement<Word> {
+    /// Returns options that have only these flags.
+    pub(super) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
+        // Data analysis tools write 2 as 2.0.
+        let count = |text: &str| text.strip_suffix(".0").unwrap_or(text).parse::<u32>();
+        let tags = fill_each("tag", &self.tags, cells, str::parse::<Tag>)?;
+        let needs = fill_each("need", &self.needs, cells, str::parse::<NeedList>)?;
+        Ok(JobOptions {
+            queue: fill_each("queue", &self.queue, cells, str::parse::<QueueName>)?.pop(),
+            tags: Some(tags).filter(|it| !it.is_empty()),
+            slots: fill_each("slots", &self.slots, cells, count)?.pop(),
+            need: Some(needs).filter(|it| !it.is_empty()),
+            ..JobOptions::default()
+        })
+    }
+}
+
+/// Fills and parses the values of a flag. Omits a value whose `{name?}` is empty.
+fn fill_each<T, E: Display>(
+    flag: &str,
+    words: &[Word],
+    cells: &[&str],
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<Vec<T>, String> {
+    let mut values = Vec::new();
+    for word in words {
+        let mut is_omitted = false;
+        let text = word.fill_with(cells, |text, name, cell| {
+            if cell.contains(',') {
+                return Err(format!("{flag}: the cell of {{{name}}} has a comma: use one value"));
+            }
+            is_omitted |= cell.trim().is_empty();
+            text.push_str(cell.trim());
+            Ok(())
+        })?;
+        if !is_omitted {
+            values.push(parse(&text).map_err(|why| format!("{flag} `{text}`: {why}"))?);
+        }
+    }
+    Ok(values)
+}
