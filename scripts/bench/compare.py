@@ -17,7 +17,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent / "faults"))
 
 from compare_clusters import CTL_S, MARK, SYSTEMS, Failed, end_marked, found, said
-from compare_paths import PATHS, Postgres, Setup, peer_version
+from compare_paths import PATHS, Postgres, Setup, Valkey, peer_version
 from compare_paths_report import paths_section
 from compare_report import Results, disturbed, failure, render
 from disk_world import CANNOT_RUN, HERE, end_on_signals, program
@@ -42,6 +42,7 @@ CELLS = {
 # Names for several cells.
 GROUPS = {
     "paths": list(PATHS),
+    "equal": ["app-1", "app-3", "node-1", "node-3"],
     "engine": list(CELLS),
     "submit": [cell for cell in CELLS if cell.startswith("submit")],
 }
@@ -55,7 +56,8 @@ DRIVER_S = 90
 
 # The Python packages that each system needs.
 PYTHON_PACKAGES = {"raftq": ["msgpack"], "before": ["msgpack"], "dramatiq": ["dramatiq", "redis"], "dbos": ["dbos"]}
-PYTHON_CELLS = ("python", "app", "steps")
+PYTHON_CELLS = ("python", "app", "app-1", "app-3", "steps")
+NODE_CELLS = ("node", "node-1", "node-3")
 
 # What the driver's build needs beside cargo: the protocol of etcd is compiled.
 BUILD_PACKAGES = ["protobuf-compiler", "libprotobuf-dev"]
@@ -74,6 +76,9 @@ The paths that users take (--cells paths):
   python     submits one at a time and a worker with 8 slots, with raftq.py and with Dramatiq on Valkey or Redis
   app        the same with a typed task of raftq.App
   node       10,000 concurrent submits and a worker with 10 slots, with the Node.js package and with BullMQ
+  app-1, node-1  app and node with one raftq node beside one Valkey or Redis server
+  app-3, node-3  app and node with three nodes beside a server with two replicas and WAITAOF, which needs Redis 7.2
+             (--cells equal selects these four)
   steps      Python jobs of ten saved steps, with raftq.App and with DBOS on PostgreSQL
   idle       the CPU of an idle node and its guard process
 
@@ -100,7 +105,7 @@ Missing systems are installed from Debian's packages, which needs root, and stay
 All processes that it started are ended and their data is removed at the end, at Ctrl-C and at an error, too. The data
 is kept below $CARGO_TARGET_DIR (default target/) meanwhile: some gigabytes, and no file system in memory will do.
 
-With the default times it takes about 8 minutes a repeat, after the builds (10 minutes or more the first time). Nothing
+With the default times it takes about 10 minutes a repeat, after the builds (10 minutes or more the first time). Nothing
 else should run meanwhile: what was disturbed is measured again (see --tries).
 Exit codes: 0 measured, 1 a cell failed (the report says which), 2 wrong options, 77 it cannot run here.
 """
@@ -215,7 +220,7 @@ def install(args):
         cannot_run("it needs Linux")
     systems = [SYSTEMS[name] for name in args.only if name in SYSTEMS]
     wanted = [package for system in systems if not has_any(system.servers) for package in system.packages]
-    if "node" in args.plan:
+    if any(cell in args.plan for cell in NODE_CELLS):
         wanted += [package for name, package in (("node", "nodejs"), ("npm", "npm")) if not has_any([name])]
     if {"dramatiq", "bullmq"} & set(args.only) and not has_any(["valkey-server", "redis-server"]):
         wanted.append("redis-server")
@@ -251,6 +256,13 @@ def install(args):
             policy.unlink(missing_ok=True)
 
 
+def omit_peers_without_waitaof(plan):
+    for cell, peer in (("app-3", "dramatiq"), ("node-3", "bullmq")):
+        if peer in plan.get(cell, ()) and not Valkey.has_waitaof():
+            tell(f"omitting {peer} from {cell}: {Valkey.program()} lacks WAITAOF; put Valkey or Redis 7.2 or later on PATH")
+            plan[cell].remove(peer)
+
+
 def python_for(args, target):
     """Returns an interpreter that has the packages for the Python cell."""
     packages = sorted({package for cell in PYTHON_CELLS for name in args.plan.get(cell, ()) for package in PYTHON_PACKAGES[name]})
@@ -275,11 +287,12 @@ def npm(folder, *words):
 def node_packages(args, target):
     """Returns the directories of the Node.js packages."""
     ours, theirs = HERE / "clients" / "node", target / "node-for-compare"
-    if "raftq" in args.plan["node"]:
+    names = {name for cell in NODE_CELLS for name in args.plan.get(cell, ())}
+    if "raftq" in names:
         if not (ours / "node_modules").is_dir():
             npm(ours, "ci", "--include=dev", "--ignore-scripts")
         npm(ours, "run", "build")
-    if "bullmq" in args.plan["node"] and not (theirs / "node_modules" / "bullmq").is_dir():
+    if "bullmq" in names and not (theirs / "node_modules" / "bullmq").is_dir():
         theirs.mkdir(exist_ok=True)
         npm(theirs, "install", "--prefix", ".", "--ignore-scripts", "--no-audit", "bullmq", "ioredis")
     return {"node-raftq": str(ours), "node-bullmq": str(theirs / "node_modules" / "bullmq")}
@@ -301,7 +314,7 @@ def build(args):
         programs["before"] = str(Path(before).absolute())
     if any(cell in args.plan for cell in PYTHON_CELLS):
         programs["python"] = python_for(args, target)
-    if "node" in args.plan:
+    if any(cell in args.plan for cell in NODE_CELLS):
         programs.update(node_packages(args, target))
     if builds_raftq:
         tell("building raftq")
@@ -489,6 +502,7 @@ def main():
     args = parse()
     end_on_signals()
     install(args)
+    omit_peers_without_waitaof(args.plan)
     programs, target = build(args)
     folder = Path(tempfile.mkdtemp(prefix="compare-", dir=target))
     try:

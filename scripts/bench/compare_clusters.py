@@ -190,13 +190,14 @@ class Cluster:
 class Raftq(Cluster):
     name = "raftq"
 
-    def __init__(self, folder: Path, programs: dict[str, str], slots: int | None = 0) -> None:
+    def __init__(self, folder: Path, programs: dict[str, str], slots: int | None = 0, size: int = NODES) -> None:
         """The driver brings its own workers, so nodes have no slots by default. `None` omits the flag."""
         self.flags = [] if slots is None else ["--slots", slots]
+        self.size = size
         super().__init__(folder, programs)
 
     def make(self) -> None:
-        self.nodes = kit.Cluster(self.programs["raftq"], NODES, self.folder, self.flags)
+        self.nodes = kit.Cluster(self.programs["raftq"], self.size, self.folder, self.flags)
         self.addrs, self.command, self.query = self.nodes.addrs, self.nodes.command, self.nodes.query
 
     def start(self):
@@ -204,7 +205,7 @@ class Raftq(Cluster):
             self.run(f"node{number}", self.nodes.node_command(number))
 
     def is_ready(self):
-        words = (["ready"], ["status", "--alive", NODES])
+        words = (["ready"], ["status", "--alive", self.size])
         return all(self.nodes.call("--timeout", "2s", "cluster", *some).returncode == 0 for some in words)
 
     def job_counts(self) -> dict[str, int]:

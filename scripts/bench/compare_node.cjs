@@ -1,9 +1,9 @@
 // The Node.js workloads of compare.py. Prints the number of jobs per second.
 //
-// Usage: compare_node.cjs raftq|bullmq submit|work ADDRESSES JOBS PACKAGE_DIRECTORY
+// Usage: compare_node.cjs raftq|bullmq|bullmq-waitaof submit|work ADDRESSES JOBS PACKAGE_DIRECTORY
 'use strict';
 
-const { setTimeout: sleep } = require('node:timers/promises');
+const { setImmediate: nextTurn, setTimeout: sleep } = require('node:timers/promises');
 
 const QUEUE = 'jobs';
 const ARGUMENT = { text: 'x'.repeat(100) };
@@ -46,9 +46,28 @@ function raftq() {
   return { submit: () => task.submit(ARGUMENT), work, close: () => undefined };
 }
 
-function bullmq() {
+/** Returns a connection whose scripts resolve once the server and one replica have synced them. */
+function replicatedConnection(options) {
+  const { Redis } = require(require.resolve('ioredis', { paths: [directory] }));
+  class Replicated extends Redis {
+    sendCommand(command, stream) {
+      const result = super.sendCommand(command, stream);
+      if (!command.name.startsWith('eval')) return result;
+      // WAITAOF covers all earlier writes of its connection, so concurrent scripts share one.
+      this.synced ??= nextTurn().then(() => {
+        this.synced = undefined;
+        // Without WAIT, a replica acknowledges before its sync, and then only a second later.
+        return Promise.all([this.call('WAIT', 1, 0), this.call('WAITAOF', 1, 1, 0)]);
+      });
+      return Promise.all([result, this.synced]).then(([value]) => value);
+    }
+  }
+  return new Replicated({ ...options, maxRetriesPerRequest: null });
+}
+
+function bullmq(connect = (options) => options) {
   const [host, port] = addresses.split(':');
-  const connection = { host, port: Number(port) };
+  const connection = connect({ host, port: Number(port) });
   const queue = new library.Queue(QUEUE, { connection });
   const work = async () => {
     const worker = new library.Worker(QUEUE, handler, { connection, concurrency: SLOTS });
@@ -57,7 +76,11 @@ function bullmq() {
     const completed = await queue.getCompletedCount();
     if (completed !== jobs) throw new Error(`${completed} of ${jobs} jobs have completed`);
   };
-  return { submit: () => queue.add('empty', ARGUMENT), work, close: () => queue.close() };
+  const close = async () => {
+    await queue.close();
+    await connection.quit?.();
+  };
+  return { submit: () => queue.add('empty', ARGUMENT), work, close };
 }
 
 async function submitRate({ submit }) {
@@ -76,7 +99,7 @@ async function workRate({ work }) {
 }
 
 async function main() {
-  const system = { raftq, bullmq }[name]();
+  const system = { raftq, bullmq, 'bullmq-waitaof': () => bullmq(replicatedConnection) }[name]();
   console.log(await { submit: submitRate, work: workRate }[action](system));
   await system.close();
 }

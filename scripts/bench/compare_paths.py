@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import compare_steps
@@ -54,6 +55,9 @@ CHECK_INTERVAL_S = 0.4
 # A new node prepares log segments before it becomes idle.
 SETTLE_S = 1.5
 
+# The first version of Redis that can wait until a replica has synced a write.
+WAITAOF_VERSION = (7, 2)
+
 # Timeout for one workload.
 WORKLOAD_S = 120
 
@@ -71,26 +75,44 @@ class Setup:
 
 
 class Valkey(Cluster):
-    """One Valkey or Redis server that syncs every write."""
+    """A Valkey or Redis server, and its replicas if `size` is above 1. Each syncs every write."""
 
     @staticmethod
     def program() -> str:
         return shutil.which("valkey-server") or found("redis-server")
 
+    @classmethod
+    def has_waitaof(cls) -> bool:
+        version = re.search(r" v=(\d+)\.(\d+)", said(cls.program(), "--version"))
+        return version is not None and (int(version[1]), int(version[2])) >= WAITAOF_VERSION
+
+    def __init__(self, folder: Path, programs: dict[str, str], size: int = 1) -> None:
+        self.port, *self.replica_ports = free_ports(size)
+        super().__init__(folder, programs)
+
     def make(self) -> None:
-        (self.port,) = free_ports(1)
+        for port in (self.port, *self.replica_ports):
+            (self.folder / str(port)).mkdir()
 
     def start(self) -> None:
-        address = ["--bind", "127.0.0.1", "--port", str(self.port)]
         storage = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
         # A process title would overwrite the environment, by which `stop` finds the process.
-        self.run("server", [self.program(), *address, *storage, "--set-proc-title", "no"])
+        flags = [*storage, "--repl-diskless-sync-delay", "0", "--set-proc-title", "no"]
+        for port in (self.port, *self.replica_ports):
+            address = ["--bind", "127.0.0.1", "--port", port, "--dir", port]
+            role = [] if port == self.port else ["--replicaof", "127.0.0.1", self.port]
+            self.run(f"server{port}", [self.program(), *address, *flags, *role])
 
     def is_ready(self) -> bool:
+        request, expected = "PING\r\n", "+PONG\r\n"
+        if replicas := len(self.replica_ports):
+            request = f"SET ready 1\r\nWAITAOF 1 {replicas} 500\r\n"
+            expected = f"+OK\r\n*2\r\n:1\r\n:{replicas}\r\n"
         try:
             with socket.create_connection(("127.0.0.1", self.port), ASK_S) as connection:
-                connection.sendall(b"PING\r\n")
-                return connection.recv(16).startswith(b"+PONG")
+                connection.sendall(request.encode())
+                with connection.makefile("rb") as response:
+                    return response.read(len(expected)) == expected.encode()
         except OSError:
             return False
 
@@ -160,11 +182,11 @@ def timed(folder: Path, command: Sequence[str]) -> tuple[float, str]:
 
 
 @contextmanager
-def raftq_cluster(setup: Setup, slots: int | None = SLOTS) -> Iterator[Raftq]:
-    """Starts three nodes and waits for their workers. With `slots=None`, all flags are default."""
-    cluster = Raftq(setup.folder, setup.programs, slots)
+def raftq_cluster(setup: Setup, slots: int | None = SLOTS, size: int = NODES) -> Iterator[Raftq]:
+    """Starts the nodes and waits for their workers. With `slots=None`, all flags are default."""
+    cluster = Raftq(setup.folder, setup.programs, slots, size)
     try:
-        cluster.until(lambda: len(cluster.query("workers")) == NODES, READY_S, "no workers")
+        cluster.until(lambda: len(cluster.query("workers")) == size, READY_S, "no workers")
         # Otherwise the election would decide whether every client pays for a redirect.
         cluster.addrs.insert(0, cluster.addrs.pop(leadership(cluster)[0] - 1))
         yield cluster
@@ -174,7 +196,7 @@ def raftq_cluster(setup: Setup, slots: int | None = SLOTS) -> Iterator[Raftq]:
 
 def leadership(cluster: Raftq) -> tuple[int, int]:
     """Returns the leader's id and the term."""
-    (status,) = cluster.query("cluster", "status", "--alive", str(NODES))
+    (status,) = cluster.query("cluster", "status", "--alive", str(cluster.size))
     return status["leader"], status["term"]
 
 
@@ -290,18 +312,19 @@ def raftq_python_rates(setup: Setup) -> Figures:
         return figures
 
 
-def raftq_app_rates(setup: Setup) -> Figures:
-    with raftq_cluster(setup) as cluster:
+def raftq_app_rates(setup: Setup, size: int = NODES) -> Figures:
+    with raftq_cluster(setup, size=size) as cluster:
         shutil.copytree(setup.programs["package"], setup.folder / "raftq")
         figures = python_rates(setup, "app", ",".join(cluster.addrs))
         expect_completed(cluster, PYTHON_JOBS)
         return figures
 
 
-def dramatiq_rates(setup: Setup) -> Figures:
-    server = Valkey(setup.folder, setup.programs)
+def dramatiq_rates(setup: Setup, size: int = 1) -> Figures:
+    server = Valkey(setup.folder, setup.programs, size)
+    library = "dramatiq" if size == 1 else "dramatiq-waitaof"
     try:
-        return python_rates(setup, "dramatiq", f"127.0.0.1:{server.port}")
+        return python_rates(setup, library, f"127.0.0.1:{server.port}")
     finally:
         server.stop()
 
@@ -309,7 +332,8 @@ def dramatiq_rates(setup: Setup) -> Figures:
 def node_rates(setup: Setup, library: str, addresses: str) -> Figures:
     """Starts all submits at once, and then runs a worker on their jobs."""
     program = ["node", str(Path(__file__).with_name("compare_node.cjs")), library]
-    arguments = [addresses, str(NODE_JOBS), setup.programs[f"node-{library}"]]
+    package = setup.programs[f"node-{library.removesuffix('-waitaof')}"]
+    arguments = [addresses, str(NODE_JOBS), package]
     meter = Meter()
     figures = {}
     for action in ("submit", "work"):
@@ -318,17 +342,18 @@ def node_rates(setup: Setup, library: str, addresses: str) -> Figures:
     return {**figures, "other_cores": meter.other_cores()}
 
 
-def raftq_node_rates(setup: Setup) -> Figures:
-    with raftq_cluster(setup) as cluster:
+def raftq_node_rates(setup: Setup, size: int = NODES) -> Figures:
+    with raftq_cluster(setup, size=size) as cluster:
         figures = node_rates(setup, "raftq", ",".join(cluster.addrs))
         expect_completed(cluster, NODE_JOBS)
         return figures
 
 
-def bullmq_rates(setup: Setup) -> Figures:
-    server = Valkey(setup.folder, setup.programs)
+def bullmq_rates(setup: Setup, size: int = 1) -> Figures:
+    server = Valkey(setup.folder, setup.programs, size)
+    library = "bullmq" if size == 1 else "bullmq-waitaof"
     try:
-        return node_rates(setup, "bullmq", f"127.0.0.1:{server.port}")
+        return node_rates(setup, library, f"127.0.0.1:{server.port}")
     finally:
         server.stop()
 
@@ -403,6 +428,14 @@ def peer_version(system: str, programs: dict[str, str]) -> str:
     return f"{said(programs['python'], '-c', script).strip()}, {server}"
 
 
+def equal_cell(
+    ours: Callable[..., Figures], peer: str, theirs: Callable[..., Figures], size: int
+) -> dict[str, Callable[[Setup], Figures]]:
+    """Gives each system the same number of servers."""
+    systems = {"raftq": ours, "before": ours, peer: theirs}
+    return {name: partial(measure, size=size) for name, measure in systems.items()}
+
+
 # The measurement for each cell and system.
 PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
     "wait": {"raftq": wait_latency, "before": wait_latency},
@@ -415,6 +448,10 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
     },
     "app": {"raftq": raftq_app_rates, "before": raftq_app_rates, "dramatiq": dramatiq_rates},
     "node": {"raftq": raftq_node_rates, "before": raftq_node_rates, "bullmq": bullmq_rates},
+    "app-1": equal_cell(raftq_app_rates, "dramatiq", dramatiq_rates, 1),
+    "app-3": equal_cell(raftq_app_rates, "dramatiq", dramatiq_rates, NODES),
+    "node-1": equal_cell(raftq_node_rates, "bullmq", bullmq_rates, 1),
+    "node-3": equal_cell(raftq_node_rates, "bullmq", bullmq_rates, NODES),
     "steps": {"raftq": raftq_step_rates, "before": raftq_step_rates, "dbos": dbos_rates},
     "idle": {"raftq": idle_cpu, "before": idle_cpu},
 }

@@ -19,6 +19,14 @@ PATH_ROWS = [
     ("`raftq.App` submits/s", "app", "submit_per_s"),
     ("Node.js worker, jobs/s", "node", "work_per_s"),
     ("Node.js concurrent submits/s", "node", "submit_per_s"),
+    ("1 server each: `raftq.App` worker, jobs/s", "app-1", "work_per_s"),
+    ("1 server each: `raftq.App` submits/s", "app-1", "submit_per_s"),
+    ("1 server each: Node.js worker, jobs/s", "node-1", "work_per_s"),
+    ("1 server each: Node.js concurrent submits/s", "node-1", "submit_per_s"),
+    ("3 servers each: `raftq.App` worker, jobs/s", "app-3", "work_per_s"),
+    ("3 servers each: `raftq.App` submits/s", "app-3", "submit_per_s"),
+    ("3 servers each: Node.js worker, jobs/s", "node-3", "work_per_s"),
+    ("3 servers each: Node.js concurrent submits/s", "node-3", "submit_per_s"),
     (f"ten-step Python jobs/s, {CALLERS} callers", "steps", "jobs_per_s"),
     ("ten-step Python job, ms", "steps", "job_ms"),
     ("idle node, % of a core", "idle", "mean_percent"),
@@ -38,7 +46,13 @@ then runs
 one worker with 10 slots. Dramatiq and BullMQ use one server with `appendfsync always`, which is
 durable but not replicated. The callers of ten-step jobs wait for each result, and their process
 also runs the jobs. DBOS runs them without a queue, on one PostgreSQL server with its defaults.
-An idle node has default flags and includes its guard process."""
+An idle node has default flags and includes its guard process.
+
+In the rows with 1 server each, raftq has one node. In those with 3 servers each, the Redis or
+Valkey server has two replicas that also sync every write. Dramatiq and BullMQ cannot wait for
+replicas themselves, so the benchmark sends `WAIT 1` and `WAITAOF 1 1` behind their scripts. As with
+raftq, a write then returns once two of three servers have synced it. BullMQ's concurrent scripts
+share one wait."""
 
 
 def _text(values: list[float], has_failed: bool) -> str:

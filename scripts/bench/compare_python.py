@@ -1,6 +1,6 @@
 """The Python workloads of compare.py. Prints the number of jobs per second.
 
-Usage: compare_python.py raftq|app|dramatiq submit|work ADDRESSES JOBS
+Usage: compare_python.py raftq|app|dramatiq|dramatiq-waitaof submit|work ADDRESSES JOBS
 
 This program runs under the interpreter that has the libraries. They are imported on demand, because
 a run may need only one of them.
@@ -104,6 +104,25 @@ class Dramatiq:
             sys.exit(f"{left} of {jobs} messages were not acknowledged")
 
 
+class ReplicatedDramatiq(Dramatiq):
+    """Each of the broker's scripts returns once the server and one replica have synced it."""
+
+    def __init__(self, address: str) -> None:
+        super().__init__(address)
+        client = self._broker.client
+        digest = client.script_load(self._broker.scripts["dispatch"].script)
+
+        def dispatch(keys: list[str], args: list[object]) -> object:
+            # WAITAOF covers only the writes of its own connection.
+            pipeline = client.pipeline(transaction=False)
+            pipeline.evalsha(digest, len(keys), *keys, *args)
+            # Without WAIT, a replica acknowledges before its sync, and then only a second later.
+            pipeline.execute_command("WAIT", 1, 0)
+            return pipeline.execute_command("WAITAOF", 1, 1, 0).execute()[0]
+
+        self._broker.scripts["dispatch"] = dispatch
+
+
 def submit_rate(submit: Callable[[], object], jobs: int) -> float:
     # The first submit opens the connection.
     submit()
@@ -125,6 +144,7 @@ def main() -> None:
     name, action, addresses, jobs = sys.argv[1:]
     systems: dict[str, Callable[[str], Raftq | RaftqApp | Dramatiq]]
     systems = {"raftq": Raftq, "app": RaftqApp, "dramatiq": Dramatiq}
+    systems["dramatiq-waitaof"] = ReplicatedDramatiq
     system = systems[name](addresses)
     if action == "submit":
         print(submit_rate(system.submitter(), int(jobs)))

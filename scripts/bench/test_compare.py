@@ -6,6 +6,7 @@ from pathlib import Path
 from unittest import mock
 
 import compare
+import compare_paths
 import compare_python
 import compare_steps
 from compare_clusters import Failed, Rabbit, Raftq, marked
@@ -121,6 +122,18 @@ class Selection(unittest.TestCase):
         self.assertEqual(list(plan), [*compare.PATHS, *compare.CELLS])
         for systems in plan.values():
             self.assertEqual(systems[:2], ["before", "raftq"])
+
+    def test_a_peer_needs_waitaof_only_with_replicas(self):
+        for version, peers in (("7.0.15", []), ("7.2.0", ["bullmq"]), ("10.0.1", ["bullmq"])):
+            plan = compare.plan(["raftq", "bullmq"], ["node-1", "node-3"])
+            with (
+                mock.patch.object(compare_paths.Valkey, "program", return_value="redis-server"),
+                mock.patch.object(compare_paths, "said", return_value=f"Redis server v={version}"),
+                mock.patch.object(compare, "tell") as tell,
+            ):
+                compare.omit_peers_without_waitaof(plan)
+            self.assertEqual(plan, {"node-1": ["raftq", "bullmq"], "node-3": ["raftq", *peers]})
+            self.assertEqual(tell.called, not peers)
 
     def test_cells_that_no_selected_system_supports_are_omitted(self):
         self.assertEqual(compare.plan(["xargs"], ["paths", "engine"]), {"commands": ["xargs"]})
