@@ -2,7 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import { type AddressInfo, connect, createServer } from 'node:net';
 import { type TestContext, after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { App, type AppOptions, RaftqError, ResultTimeout } from 'raftq';
 
@@ -144,6 +147,41 @@ for (const isOld of [false, true]) {
     else assert.ok(reserves.length < reports.length / 2, `${reserves.length} reserve requests`);
   });
 }
+
+test('reports on a direct connection survive split, cut and malformed responses', async (t) => {
+  const faults = ['split', 'cut', 'malformed'];
+  const proxy = createServer((client) => {
+    const upstream = connect(Number(node.split(':')[1]), '127.0.0.1');
+    for (const socket of [client, upstream]) {
+      socket.on('error', () => undefined).on('close', () => [client.end(), upstream.end()]);
+    }
+    let isDirect = false;
+    // `node:http` writes the header's name with a capital letter.
+    client.on('data', (chunk) => (isDirect ||= chunk.includes('\r\nhost: '))).pipe(upstream);
+    let sent = Promise.resolve();
+    upstream.on('data', (chunk) => (sent = sent.then(async () => {
+      const fault = isDirect ? faults.shift() : undefined;
+      if (fault === 'malformed') return void client.write('HTTP/1.1 200 OK\r\n\r\n');
+      if (fault === 'cut') return void client.end(chunk.subarray(0, -5));
+      if (!fault) return void client.write(chunk);
+      for (const part of [chunk.subarray(0, 20), chunk.subarray(20, -5), chunk.subarray(-5)]) {
+        client.write(part);
+        await sleep(10);
+      }
+    })));
+  }).listen(0, '127.0.0.1');
+  await once(proxy, 'listening');
+  const { port } = proxy.address() as AddressInfo;
+  const app = new App({ addrs: `127.0.0.1:${port}`, logger: quiet });
+  app.task('echo', { queue: 'direct' }, (text: string) => text);
+  work(t, app, { slots: 1 });
+  t.after(() => proxy.close());
+  const echo = new App({ addrs: node }).declare<string, string>('echo', { queue: 'direct' });
+  const texts = range(40).map((n) => `é${n}`);
+  const jobs = await echo.map(texts).submit();
+  assert.deepEqual(await Promise.all(jobs.map((job) => job.result())), texts);
+  assert.deepEqual(faults, []);
+});
 
 test('20,000 concurrent submits need few requests', async (t) => {
   const { relay, app, echo } = await setUp(t, 'flood');

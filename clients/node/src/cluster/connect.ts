@@ -14,7 +14,7 @@ import { lookup } from './resolver.js';
 const CONNECT_MS = 2000;
 
 /** A node closes an idle connection after 20 s. */
-const IDLE_MS = 10_000;
+export const IDLE_MS = 10_000;
 
 /** The peer's certificate or protocol is wrong, so that a quick retry cannot succeed. */
 export class TlsFailure extends Error {}

@@ -8,6 +8,7 @@ import {
   NodeAgent, TlsFailure, connectToNode, connectToUrl, isPrivate, newRequest, reset,
 } from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
+import { DirectConnection, type Exchange, RESPONSE_BYTES_MAX } from './direct.js';
 import { prefetch } from './resolver.js';
 import { Semaphore } from './semaphore.js';
 
@@ -16,8 +17,6 @@ const REQUESTS_MAX = 64;
 
 /** Time for one node's response. It doubles after each timeout, in case the cluster is slow. */
 const RESPONSE_MS = 2500;
-
-const RESPONSE_BYTES_MAX = 128 << 20;
 
 // The pause between tries doubles from the first to the second value.
 const PAUSE_MS = 10;
@@ -43,6 +42,8 @@ export interface RequestOptions {
   isRead?: boolean;
   /** The response can be large, so only a pause in its transfer is a timeout. */
   isLarge?: boolean;
+  /** A POST without a `signal` that is repeated all the time, and may use a `DirectConnection`. */
+  isFrequent?: boolean;
   /** Called after each try that may have taken effect. */
   onUnknown?: () => void;
   signal?: AbortSignal | undefined;
@@ -55,12 +56,9 @@ interface Message {
   signal: AbortSignal | undefined;
   isRead: boolean;
   isLarge: boolean;
+  isFrequent: boolean;
   onUnknown: (() => void) | undefined;
 }
-
-type Exchange =
-  | { status: number; text: string; isTokenWithheld: boolean }
-  | { error: Error; isSent: boolean; isTimeout: boolean };
 
 /** A worker's request named an incarnation that has ended. Older nodes do not say so. */
 export class ObsoleteIncarnation extends RaftqError {
@@ -150,6 +148,7 @@ export class Transport {
   readonly #nodeAgent: NodeAgent;
   readonly #urlAgent: NodeAgent;
   readonly #permits = new Semaphore(REQUESTS_MAX);
+  readonly #direct = new Map<Address, DirectConnection | 'opening'>();
   /** The index of the node that gets the next request. */
   #current = 0;
 
@@ -176,15 +175,16 @@ export class Transport {
   close(): void {
     this.#nodeAgent.destroy();
     this.#urlAgent.destroy();
+    for (const direct of this.#direct.values()) if (direct !== 'opening') direct.close();
   }
 
   /** Returns the JSON response. `path` is relative to `/api/v1/`. */
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
     const { waitMs = 0, timeoutMs = this.#connection.requestMs, isUrgent, signal } = options;
     const deadline = performance.now() + timeoutMs + waitMs;
-    const { body, isRead = method === 'GET', isLarge = false, onUnknown } = options;
+    const { body, isRead = method === 'GET', isLarge = false, isFrequent = false, onUnknown } = options;
     const encodeBody = bodyEncoder(body);
-    const message = { method, path, encodeBody, signal, isRead, isLarge, onUnknown };
+    const message = { method, path, encodeBody, signal, isRead, isLarge, isFrequent, onUnknown };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
@@ -249,14 +249,30 @@ export class Transport {
     }
   }
 
+  /** Opens a direct connection in the background. Until it is there, requests use `node:http`. */
+  #openDirect(address: Address): void {
+    const direct = this.#direct.get(address);
+    if (direct === 'opening' || direct?.isClosed === false) return;
+    this.#direct.set(address, 'opening');
+    DirectConnection.open(address, this.#credentials).then(
+      (opened) => this.#direct.set(address, opened),
+      () => this.#direct.delete(address),
+    );
+  }
+
   #exchange(
-    { host, port, prefix }: Address,
+    address: Address,
     token: string | undefined,
-    { method, path, encodeBody, signal, isLarge }: Message,
+    { method, path, encodeBody, signal, isLarge, isFrequent }: Message,
     timeoutMs: number,
   ): Promise<Exchange> {
+    const { host, port, prefix } = address;
     return new Promise((resolve) => {
       const body = encodeBody();
+      const direct = isFrequent ? this.#direct.get(address) : undefined;
+      if (body && direct instanceof DirectConnection && direct.isIdle) {
+        return resolve(direct.post(path, token, body, timeoutMs));
+      }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const request = newRequest({
         host, port, method, path: `${prefix ?? ''}/api/v1/${path}`,
@@ -291,6 +307,10 @@ export class Transport {
         request.end(body);
       });
       request.on('response', (response) => {
+        // A proxy may respond in chunks.
+        const { 'content-length': length, connection } = response.headers;
+        const isPlain = length !== undefined && connection !== 'close' && prefix === undefined;
+        if (isFrequent && isPlain) this.#openDirect(address);
         const chunks: Buffer[] = [];
         let bytes = 0;
         response.on('error', fail);

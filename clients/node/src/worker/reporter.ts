@@ -196,7 +196,8 @@ export class Reporter {
     type Results = { jobs: Verdict[]; reserved?: Assignment[] };
     const refill = this.canRefill ? this.#owner.refill() : undefined;
     try {
-      const options = { body: { jobs, reserve: refill?.request }, isUrgent: true };
+      const body = { jobs, reserve: refill?.request };
+      const options = { body, isUrgent: true, isFrequent: true };
       const results = await this.#transport.request<Results>('POST', this.#path, options);
       refill?.receive(results.reserved ?? []);
       return results.jobs;

@@ -1,0 +1,113 @@
+// Sends a worker's reports straight to a socket, which needs less CPU time than `node:http`.
+//
+// Only one form of response is understood: a length and a body. Anything else is a failed request.
+
+import type { Socket } from 'node:net';
+
+import type { Address } from './addresses.js';
+import { IDLE_MS, connectToNode, isPrivate, reset } from './connect.js';
+import type { Credentials } from './credentials.js';
+
+const HEAD_BYTES_MAX = 16 << 10;
+
+export const RESPONSE_BYTES_MAX = 128 << 20;
+
+export type Exchange =
+  | { status: number; text: string; isTokenWithheld: boolean }
+  | { error: Error; isSent: boolean; isTimeout: boolean };
+
+interface Head {
+  status: number;
+  /** The offsets of the body in the response. */
+  start: number;
+  end: number;
+  isLast: boolean;
+}
+
+/** Returns nothing if the head is incomplete. */
+function parseHead(bytes: Buffer): Head | Error | undefined {
+  const length = bytes.indexOf('\r\n\r\n');
+  if (length < 0 && bytes.length <= HEAD_BYTES_MAX) return undefined;
+  const head = bytes.toString('latin1', 0, length + 2);
+  const status = /^HTTP\/1\.1 ([2-5]\d\d)/.exec(head)?.[1];
+  const size = Number(/\r\ncontent-length: *(\d+)\r/i.exec(head)?.[1]);
+  if (!status || !(size <= RESPONSE_BYTES_MAX)) return new Error('unexpected form of response');
+  const isLast = /\r\nconnection: *close/i.test(head);
+  return { status: Number(status), start: length + 4, end: length + 4 + size, isLast };
+}
+
+/** Sends one request at a time. Any failure closes it. */
+export class DirectConnection {
+  readonly #socket: Socket;
+  readonly #host: string;
+  #chunks: Buffer[] = [];
+  #bytes = 0;
+  #head: Head | undefined;
+  #settle: ((result: { status: number; text: string } | Error) => void) | undefined;
+
+  private constructor(socket: Socket, { host, port }: Address) {
+    this.#socket = socket;
+    this.#host = `${host.includes(':') ? `[${host}]` : host}:${port}`;
+    socket.on('data', (chunk: Buffer) => this.#receive(chunk));
+    socket.on('error', (error) => this.close(error));
+    for (const event of ['end', 'close']) socket.on(event, () => this.close());
+    socket.setTimeout(IDLE_MS).on('timeout', () => this.isIdle && this.close());
+  }
+
+  static async open(address: Address, credentials: Credentials): Promise<DirectConnection> {
+    const socket = await connectToNode(address.host, address.port, credentials);
+    return new DirectConnection(socket.unref(), address);
+  }
+
+  get isIdle(): boolean {
+    return this.#settle === undefined && !this.isClosed;
+  }
+
+  get isClosed(): boolean {
+    return this.#socket.destroyed;
+  }
+
+  close(error = new Error('the connection was closed')): void {
+    this.#socket.destroy();
+    this.#settle?.(error);
+  }
+
+  post(path: string, token: string | undefined, body: Buffer, timeoutMs: number) {
+    return new Promise<Exchange>((resolve) => {
+      const isTokenWithheld = token !== undefined && !isPrivate(this.#socket);
+      const authorization = token && !isTokenWithheld ? `authorization: Bearer ${token}\r\n` : '';
+      let isTimeout = false;
+      const expire = () => {
+        if (this.#settle !== settle) return;
+        isTimeout = true;
+        reset(this.#socket);
+        this.close(new Error('no response in time'));
+      };
+      // If the event loop was blocked, first read a response that has arrived meanwhile.
+      const timer = setTimeout(() => setImmediate(expire), timeoutMs);
+      const settle = (this.#settle = (result) => {
+        this.#settle = undefined;
+        clearTimeout(timer);
+        if (result instanceof Error) resolve({ error: result, isSent: true, isTimeout });
+        else resolve({ status: result.status, text: result.text, isTokenWithheld });
+      });
+      const head = `POST /api/v1/${path} HTTP/1.1\r\nhost: ${this.#host}\r\n${authorization}` +
+        `content-type: application/json\r\ncontent-length: ${body.length}\r\n\r\n`;
+      this.#socket.write(Buffer.concat([Buffer.from(head), body]));
+    });
+  }
+
+  #receive(chunk: Buffer): void {
+    if (!this.#settle) return this.close();
+    this.#chunks.push(chunk);
+    this.#bytes += chunk.length;
+    const received = () => (this.#chunks.length === 1 ? chunk : Buffer.concat(this.#chunks));
+    const head = this.#head ?? parseHead(received());
+    if (head instanceof Error) return this.close(head);
+    this.#head = head;
+    if (!head || this.#bytes < head.end) return;
+    this.#settle({ status: head.status, text: received().toString('utf8', head.start, head.end) });
+    if (head.isLast || this.#bytes > head.end) this.close();
+    [this.#chunks, this.#bytes, this.#head] = [[], 0, undefined];
+  }
+}
