@@ -40,7 +40,9 @@ export class Job<R = unknown> {
   readonly #flow: SubmittedGraph | undefined;
 
   /** @internal */
-  constructor(backend: Backend, id: string, created: boolean, task?: string, flow?: SubmittedGraph) {
+  constructor(
+    backend: Backend, id: string, created: boolean, task?: string, flow?: SubmittedGraph,
+  ) {
     this.#backend = backend;
     this.#task = task;
     this.#flow = flow;

@@ -159,7 +159,7 @@ test('reports on a direct connection survive split, cut and malformed responses'
     // `node:http` writes the header's name with a capital letter.
     client.on('data', (chunk) => (isDirect ||= chunk.includes('\r\nhost: '))).pipe(upstream);
     let sent = Promise.resolve();
-    upstream.on('data', (chunk) => (sent = sent.then(async () => {
+    upstream.on('data', (chunk) => void (sent = sent.then(async () => {
       const fault = isDirect ? faults.shift() : undefined;
       if (fault === 'malformed') return void client.write('HTTP/1.1 200 OK\r\n\r\n');
       if (fault === 'cut') return void client.end(chunk.subarray(0, -5));

@@ -112,13 +112,13 @@ test('a submit behind a hook that hangs fails after the request timeout', async 
 test('the advice for replacing a running job names the option of the library', async (t) => {
   const app = new App({ logger: quiet });
   const [started, finish] = [latch(), latch()];
-  const task = app.task('busy', { queue: 'debounce', unique: 'key' }, (_: number) => {
+  const task = app.task<unknown>('busy', { queue: 'debounce', unique: 'key' }, () => {
     started.open();
     return finish.opened;
   });
   t.after(finish.open);
   work(t, app);
-  await task.submit(1);
+  await task.submit(null);
   await started.opened;
   await assert.rejects(task.submit(2, { replace: true }), /`uniqueUntil: 'started'`/);
 });

@@ -182,7 +182,8 @@ export class Transport {
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
     const { waitMs = 0, timeoutMs = this.#connection.requestMs, isUrgent, signal } = options;
     const deadline = performance.now() + timeoutMs + waitMs;
-    const { body, isRead = method === 'GET', isLarge = false, isFrequent = false, onUnknown } = options;
+    const { body, isRead = method === 'GET', onUnknown } = options;
+    const { isLarge = false, isFrequent = false } = options;
     const encodeBody = bodyEncoder(body);
     const message = { method, path, encodeBody, signal, isRead, isLarge, isFrequent, onUnknown };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
