@@ -104,7 +104,7 @@ export class Checkpoints {
   async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
     const earlier = await this.#claim('cursor', name);
-    if (scope.mustInterrupt()) await scope.interrupt();
+    await scope.beforeItem(name);
     const what = label('cursor', name);
     let [last, version] = [earlier?.value, earlier?.version ?? 0];
     let previous: Promise<unknown> = Promise.resolve();
@@ -121,7 +121,7 @@ export class Checkpoints {
         });
         previous = saving.catch(() => undefined);
         await scope.track(() => saving.then(() => scope.checkMayContinue()));
-        if (scope.mustInterrupt()) await scope.interrupt();
+        await scope.beforeItem(name);
       },
     };
     return cursor;

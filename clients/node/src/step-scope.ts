@@ -68,7 +68,11 @@ export class StepScope {
   readonly #handler: Frame = { scope: this, isRunningStep: false, mayKnowAbort: false };
   /** The number of steps and saves that have been called, and have not settled. */
   #active = 0;
-  /** Calls that wait for `#active` to reach 0, or for an abort. */
+  /** The number of calls that wait in `interrupt`. */
+  #interrupts = 0;
+  /** The cursors whose loops may be in the middle of an item. */
+  readonly #loops = new Set<string>();
+  /** Calls that wait for a change of the fields. */
   readonly #waiters = new Set<() => void>();
   #isAborted: boolean;
   /** Set while the attempt waits for the steps that its handler has left behind. */
@@ -151,9 +155,22 @@ export class StepScope {
     return this.#host.isStopping?.() === true && !this.#frame().isRunningStep;
   }
 
+  /** Lets a cursor's loop start its next item, unless the worker is stopping. */
+  async beforeItem(cursor: string): Promise<void> {
+    if (!this.mustInterrupt()) return void this.#loops.add(cursor);
+    this.#loops.delete(cursor);
+    this.#wake();
+    await this.interrupt();
+  }
+
   /** Lets the parallel steps finish, and then ends the attempt so that its job is requeued. */
   async interrupt(): Promise<never> {
+    this.#interrupts++;
+    // A loop may be over, so it has only a limited time to reach a save.
+    await this.#waitWhile(() => this.#loops.size > 0 && !this.#ending && !this.#isAborted);
     while (!this.#isIdle() && !this.#isAborted) await this.#changed();
+    this.#interrupts--;
+    this.#wake();
     // A failure stands, but the job must not complete without this step.
     if (this.#ending === 'threw' || this.#isOver) throw ended();
     this.#host.abort(new Aborted('shutdown', 'the worker is shutting down'));
@@ -165,19 +182,11 @@ export class StepScope {
    * and returns the error with which it has aborted the attempt.
    */
   async settle(ending: Ending): Promise<Aborted | undefined> {
-    if (this.#isIdle() || this.#isOver) return undefined;
+    const isBusy = () => !this.#isIdle() || this.#interrupts > 0;
+    if (!isBusy() || this.#isOver) return undefined;
     this.#ending = ending;
-    const wait = { isLate: false };
-    const timer = setTimeout(() => {
-      wait.isLate = true;
-      this.#wake();
-    }, this.#killAfterMs);
-    while (!this.#isIdle() && !wait.isLate) {
-      await this.#changed();
-      // The caller of the step that has settled may be about to call its next step.
-      await nextTurn();
-    }
-    clearTimeout(timer);
+    this.#wake();
+    await this.#waitWhile(isBusy);
     this.#ending = undefined;
     if (this.#isIdle()) return undefined;
     this.end();
@@ -215,6 +224,21 @@ export class StepScope {
     // The cluster accepts no save from an attempt that it has withdrawn.
     if (reason.why === 'cancelled' || reason.why === 'lost') stop();
     else this.#killTimer = setTimeout(stop, this.#killAfterMs).unref();
+  }
+
+  /** Waits for at most `killAfterMs`. */
+  async #waitWhile(holds: () => boolean): Promise<void> {
+    const wait = { isLate: false };
+    const timer = setTimeout(() => {
+      wait.isLate = true;
+      this.#wake();
+    }, this.#killAfterMs);
+    while (holds() && !wait.isLate) {
+      await this.#changed();
+      // The caller of the step that has settled may be about to call its next step.
+      await nextTurn();
+    }
+    clearTimeout(timer);
   }
 
   #changed(): Promise<void> {

@@ -217,6 +217,23 @@ test('a stopping worker ends a loop after a save', async (t) => {
   assert.deepEqual(rows, ['start', 0, 1, 'start', 2]);
 });
 
+test('a stopping worker lets a loop in a parallel branch reach its save', async (t) => {
+  const items: string[] = [];
+  const { atExit } = await throughDeploy(t, { queue: 'loops' }, '1m', async (job, deploy) => {
+    const cursors = await Promise.all([job.cursor('quick', 0), job.cursor('slow', 0)]);
+    await Promise.all(cursors.map(async (cursor, index) => {
+      while (cursor.value < 2) {
+        items.push(`${index}.${cursor.value}`);
+        deploy();
+        await sleep(index * 300);
+        await cursor.save(cursor.value + 1);
+      }
+    }));
+  });
+  assert.deepEqual(atExit.sort(), ['quick', 'slow']);
+  assert.deepEqual(items.sort(), ['0.0', '0.1', '1.0', '1.1']);
+});
+
 test('a step that outlasts the grace is saved within killAfter', async (t) => {
   let runs = 0;
   await throughDeploy(t, { queue: 'outlasts' }, '0s', (job, deploy) => {
