@@ -14,6 +14,8 @@ after(stopAll);
 const cluster = await Cluster.start(1);
 Object.assign(process.env, cluster.env);
 const [node = ''] = cluster.addrs;
+// A stall of the machine must not restart a job.
+await cluster.cli('cluster', 'limits', '--lease', '5m');
 
 const range = (length: number) => Array.from({ length }, (_, index) => index);
 const replacing = { unique: 'key', replace: true, delay: '1d' };
