@@ -3,6 +3,7 @@
 
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { type TestContext, after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -158,12 +159,14 @@ test('a job that arrives while a handler polls does not inherit its context', as
   const app = new App({ logger: quiet });
   const tenant = new AsyncLocalStorage<string>();
   const read = app.task('read', { queue: 'polled' }, () => tenant.getStore() ?? 'none');
+  const waiting = await read.submit(undefined, { delay: '1d' });
   const busy = app.task('busy', { queue: 'polled' }, (_: void, job) => tenant.run('busy', () => {
-    for (const end = performance.now() + 1200; performance.now() < end;) job.throwIfAborted();
+    execFileSync(process.env.RAFTQ ?? '', ['run-now', waiting.id]);
+    for (const end = performance.now() + 500; performance.now() < end;) job.throwIfAborted();
   }));
-  const [, job] = await app.all([busy.with(), read.with(undefined, { delay: 600 })]).submit();
+  await busy.submit();
   work(t, app);
-  assert.equal(await job.result(), 'none');
+  assert.equal(await waiting.result(), 'none');
 });
 
 /** Runs a job through a deploy, which starts at the first call of `deploy`. */
