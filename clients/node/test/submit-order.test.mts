@@ -44,10 +44,15 @@ test('a small submit does not overtake a large one, and both share requests', as
   const app = new App({ addrs: relay.address, requestTimeout: '50s' });
   const task = app.declare<string>('set', { queue: 'keys' });
   const submit = (text: string, key: number) => task.submit(text, { ...replacing, unique: key });
-  const jobs = await Promise.all([
+  // A stall of the host must not separate the submits.
+  const now = performance.now();
+  const { mock } = t.mock.method(performance, 'now', () => now);
+  const submits = [
     ...range(5).map((key) => submit('x'.repeat(600_000), key)),
     ...range(2050).map((n) => submit('new', n % 50)),
-  ]);
+  ];
+  mock.restore();
+  const jobs = await Promise.all(submits);
   assert.ok(relay.calls.length < 100, `${relay.calls.length} requests`);
   assert.deepEqual(new Set(await statuses(jobs.slice(-50))), new Set(['pending']));
 });
