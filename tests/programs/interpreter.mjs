@@ -12,9 +12,6 @@ const { App } = createRequire(import.meta.url)(process.env.PROGRAM_NODE_PACKAGE)
 const POLL_MS = 10;
 const CLEANUP_MS = 50;
 
-// The package rejects an id on a larger fan-in.
-const AFTER_MAX = 64;
-
 const defaults = { queue: 'programs', lease: '2m' };
 const app = new App({ name: 'programs', defaults, requestTimeout: '50s' });
 const events = openSync('events.jsonl', 'a');
@@ -122,7 +119,7 @@ function submitCall({ name, bytes, group, key, replace }) {
 async function submitFlow({ nodes, has_ids: hasIds }) {
   const steps = [];
   for (const { name, id, inputs } of nodes) {
-    const options = { id: hasIds && inputs.length <= AFTER_MAX ? id : undefined, meta: { node: name } };
+    const options = { id: hasIds ? id : undefined, meta: { node: name } };
     const sources = inputs.map((position) => steps[position]);
     if (sources.length === 0) steps.push(node.with([], options));
     else steps.push((sources.length === 1 ? sources[0] : app.all(sources)).pipe(node, options));
