@@ -147,6 +147,7 @@ class Builder:
             [deploy, self.cursor(count, ms)],
             [self.parallel([self.step(GRACE_MS + 300)], [deploy])],
             [self.parallel(*([self.step(ms + n) for _ in range(count)] for n in (0, 70)))],
+            [self.parallel([self.cursor(count, ms + 70)], [self.cursor(count, ms)], [deploy])],
         ]
         program = self.jobs([], copies=len(bodies))
         for job, body in zip(program["jobs"], bodies):
