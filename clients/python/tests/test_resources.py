@@ -20,7 +20,9 @@ class Options(unittest.TestCase):
             self.assertEqual(options, {"setup": {"need": {"mem": 1536 << 20}}})
         self.assertEqual(raftq._parse_amount("2GB"), 2_000_000_000)
         self.assertEqual(raftq._checked_need("need", {"gpu_mem": "500m"}), {"gpu_mem": 500 << 20})
-        self.assertRaisesRegex(ValueError, "MiB", raftq._checked_need, "need", {"cpu": "500m"})
+        with self.assertLogs("raftq", "WARNING") as logs:
+            self.assertEqual(raftq._checked_need("need", {"cpu": "500m"}), {"cpu": 500 << 20})
+        self.assertIn("m stands for MiB", logs.output[0])
 
     def test_only_other_sizes_than_the_default_need_level_8(self):
         self.assertEqual(raftq.checked_options({"slots": 1, "need": {}}), {})

@@ -467,8 +467,8 @@ def _checked_need(option: str, value: object) -> Map:
     need = _by_resource(option, value, _checked_amount)
     for name, amount in value.items() if isinstance(value, Mapping) else ():
         if re.search(r"(cpu|core|gpu|thread)s?$", name) and str(amount).strip().endswith(("m", "M")):
-            raise ValueError(f"invalid {option} {name}={amount!r}: it would mean {need[name]}, because m stands for MiB. "
-                             "Write a whole number")
+            _warn(f"{option} {name}", f"{option} {name}={amount!r} means {need[name]}, because m stands for MiB: write "
+                  "whole numbers here and in the workers' resources")
     return need
 
 
