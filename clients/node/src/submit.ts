@@ -122,7 +122,7 @@ export class Submitter {
   readonly #dropped = new Set<string>();
 
   constructor(backend: () => Backend, app: Registry, requestMs: number) {
-    this.#order = new SubmitOrder(requestMs);
+    this.#order = new SubmitOrder(requestMs, () => app.submitHooks.length > 0);
     this.backend = backend;
     this.#app = app;
   }

@@ -37,6 +37,23 @@ testBoth({
       assert.deepEqual(await statuses(jobs), ['cancelled', 'cancelled', 'pending']);
     };
   },
+
+  'a hook can await submits with the keys of concurrent submits': (app, queue) => {
+    const audit = app.declare<number>('audit', { queue });
+    const task = app.task('set', { queue }, (n: number) => n);
+    const note = (group: string) => audit.submit(0, { group, delay: '1d' });
+    app.aroundSubmit(async ({ tasks }, next) => {
+      if (tasks.includes('audit')) return next();
+      await Promise.all(['a', 'a', 'b'].map(note));
+      await next();
+      await audit.map([1, 2], { group: 'a', delay: '1d' }).submit();
+    });
+    return async () => {
+      const submit = (group: string, n: number) => task.submit(n, { ...replacing, group });
+      const jobs = await Promise.all(['a', 'b', 'a'].map(submit));
+      assert.deepEqual(await statuses(jobs), ['cancelled', 'cancelled', 'pending']);
+    };
+  },
 });
 
 test('a small submit does not overtake a large one, and both share requests', async (t) => {

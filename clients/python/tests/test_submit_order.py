@@ -71,6 +71,24 @@ class Order(unittest.TestCase):
         gathered(calls)
         self.assertEqual(self.accepted, list(range(80)))
 
+    def test_a_hook_can_submit_to_the_same_group(self):
+        task = self.task.options(group="a")
+
+        @self.app.around_submit
+        def audit(submission):
+            number = submission.arguments["number"]
+            if number < 10:
+                task.submit(number + 10)
+            yield
+            if number < 10:
+                task.submit(number + 20)
+
+        task.submit(0)
+        self.assertEqual(self.accepted, [10, 0, 20])
+        gathered(task.asubmit(number) for number in (1, 2))
+        self.assertCountEqual(self.accepted[3:], [11, 1, 21, 12, 2, 22])
+        self.assertLess(self.accepted.index(1), self.accepted.index(2))
+
     def test_a_thread_waits_for_its_group_but_not_for_others(self):
         is_sending, go = threading.Event(), threading.Event()
         self.before = lambda _, numbers: numbers == [0] and (is_sending.set(), go.wait())[0]
