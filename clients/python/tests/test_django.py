@@ -274,9 +274,44 @@ class AcceptedTasks(unittest.TestCase):
             with self.subTest(queue):
                 self.assertEqual(finished(task.enqueue()).return_value[0], queue)
 
-    def test_a_queue_without_a_worker_is_rejected(self):
+    def warned_once(self, task, message, *args):
+        """Enqueues a task twice, and returns the second result."""
+        with self.assertLogs("raftq", "WARNING") as logs:
+            task.enqueue(*args)
+            result = task.enqueue(*args)
+        self.assertEqual(len(logs.output), 1, logs.output)
+        self.assertRegex(logs.output[0], message)
+        return result
+
+    def test_an_unlisted_queue_causes_a_warning(self):
         task = shop.divide.using(backend="any", queue_name="unlisted")
-        self.assertRaisesRegex(invalid_task(), "unlisted.*QUEUES", task.enqueue, 1)
+        with shop.app.testing() as jobs:
+            result = task.enqueue(4)
+            jobs.run()
+            self.assertEqual(finished(result).return_value, [4, 1])
+        result = self.warned_once(task, "unlisted.*QUEUES", 4)
+        self.addCleanup(cluster.start_worker("unlisted", "raftq.django", "--queue=unlisted").stop)
+        self.assertEqual(finished(result).return_value, [4, 1])
+
+    def test_a_task_in_a_dict_runs(self):
+        result = self.warned_once(views.by_name["held"], "views.held.*imports")
+        self.assertEqual(finished(result).return_value, "held")
+
+    def test_a_task_is_submitted_without_a_secret_key(self):
+        with override_settings(SECRET_KEY=""):
+            result = self.warned_once(views.process_id, "views.process_id.*imports")
+        finished(views.process_id.enqueue())  # The worker now knows the name.
+        self.assertEqual(finished(result).status, "SUCCESSFUL")
+
+    def test_a_script_submits_its_own_task(self):
+        code = (
+            f"from {shop.tasks.__name__} import task\n"
+            "def own(): pass\n"
+            "print(task(own).enqueue().id)"
+        )
+        job = shop.app.job(cluster.run(sys.executable, "-c", code).split()[-1])
+        self.addCleanup(job.cancel)
+        self.assertEqual(job.info().task, "__main__.own")
 
     def test_a_task_of_another_kind_of_backend_runs(self):
         self.assertEqual(finished(shop.foreign.using(backend="default").enqueue()).return_value, 7)
@@ -284,10 +319,8 @@ class AcceptedTasks(unittest.TestCase):
     def test_a_task_of_any_module_runs(self):
         self.assertEqual(finished(views.renamed.enqueue()).return_value, "first")
 
-    def test_a_task_that_a_worker_cannot_find_is_rejected(self):
+    def test_a_second_task_with_the_same_path_is_rejected(self):
         self.assertRaisesRegex(invalid_task(), "two different tasks", views.namesake.enqueue)
-        local = shop.tasks.task(finished)
-        self.assertRaisesRegex(invalid_task(), "cannot import", local.enqueue, 1)
 
     def test_a_forged_location_imports_nothing(self):
         location = json.dumps({"location": "django_site.script:f:forged"})

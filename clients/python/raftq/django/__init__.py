@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import importlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import django
 from asgiref.sync import async_to_sync, sync_to_async
@@ -27,9 +27,11 @@ from .._context import Context
 from .._event_loop import EventLoop
 from .._hooks import AttemptOutcome
 from .._meta import Identity
-from .._task import BaseTask
 from .._workflow import Parallel, Step
 from ._commit import on_commit
+
+if TYPE_CHECKING:
+    from .._task import BaseTask
 
 __all__ = ["app", "submit_on_commit"]
 
@@ -85,7 +87,7 @@ class _DjangoApp(App):
 
     def _imports_at_start(self, module: str) -> bool:
         """Whether every worker imports a module, or the package of tasks that contains it."""
-        packages = tuple(f"{each.name}.tasks." for each in apps.get_app_configs())
+        packages = tuple(f"{each.name}.tasks." for each in list(apps.app_configs.values()))
         return module in self._imports or f"{module}.".startswith(packages)
 
     def _task_backends(self) -> dict[str, Any]:
@@ -105,10 +107,10 @@ class _DjangoApp(App):
         return super()._queues() | self._listed_queues()
 
     def _serves(self, queue: str) -> bool:
-        """Whether a worker serves a queue by default. It may import less than this process has."""
+        """Whether every worker serves a queue by default. It may import less than this process."""
         return queue in self._listed_queues() or any(
             task.queue == queue and self._imports_at_start(task.function.__module__)
-            for task in list(self.tasks.values())
+            for task in list(self._tasks.values())
         )
 
     def _find(self, job: Context) -> BaseTask[..., Any] | None:

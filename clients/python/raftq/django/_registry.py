@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import importlib
 import re
@@ -21,6 +22,9 @@ from ._api import api_of, is_task
 from ._running import wrap
 
 _SALT = "raftq.django.location"
+
+# The number of distinct warnings that a process remembers.
+WARNINGS_MAX = 1024
 
 # Django's tasks as they were declared, and their locations, by the name of their raftq task.
 _declared: dict[str, Any] = {}
@@ -56,8 +60,19 @@ def register(task: Any) -> None:
         _declared[name] = original or task
 
 
+def warn_once(message: str) -> None:
+    """A test's jobs need no worker, so a test gets no warning."""
+    if not app._memory:
+        _warn(message)
+
+
+@functools.lru_cache(WARNINGS_MAX)
+def _warn(message: str) -> None:
+    log.warning("%s", message)
+
+
 def location_of(task: Any) -> str:
-    """Returns where a worker finds a registered task. Raises InvalidTask if it could not.
+    """Returns where a worker finds a registered task. Warns if a worker may not find it.
 
     The location is signed, so that a job from elsewhere cannot make a worker import a module.
     """
@@ -68,15 +83,16 @@ def location_of(task: Any) -> str:
     if name not in _locations and (found := _search(task, name)):
         _locations[name] = found
     module, attribute = _locations.get(name, (task.func.__module__, ""))
-    if attribute and module != "__main__":
+    signed = None
+    if module != "__main__":  # Without an attribute, the import alone may declare the task.
         with contextlib.suppress(ImproperlyConfigured):  # The project has no SECRET_KEY.
-            return str(Signer(salt=_SALT).sign(f"{module}:{attribute}"))
-    if not (app._memory or app._imports_at_start(module)):
-        raise invalid(
-            f"a worker cannot import the task {task.module_path}: declare it at the top level of "
-            'a module tasks.py, or list its module in RAFTQ["imports"]'
+            signed = str(Signer(salt=_SALT).sign(f"{module}:{attribute}"))
+    if not (signed and attribute or app._imports_at_start(module)):
+        warn_once(
+            f"jobs of {task.module_path} may wait forever, because workers may not import the "
+            'task: declare it in a module tasks.py, or list its module in RAFTQ["imports"]'
         )
-    return f"{module}:{attribute}:"
+    return signed or f"{module}:{attribute}:"
 
 
 def _search(task: Any, name: str) -> tuple[str, str] | None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.core import checks
 from django.db import transaction
@@ -15,15 +15,19 @@ from django.utils import timezone
 
 from .._context import Context
 from .._core import NOT_FOUND, Refused, new_job_id
+from .._core import RetryAfter as RetryAfter  # Release 0.3.0 had this name here.
 from .._handles import _info
 from .._meta import DJANGO
 from .._options import PRIORITY, JobOptions, binary_id, checked_name, convert_options
-from .._task import BaseTask, Task
+from .._task import Task
 from . import _registry, app
 from ._api import DEFAULT, api_of, calling_api
 from ._commit import on_commit
 from ._history import attempts_of
 from ._results import Enqueued, add_attempts, as_json, new_result, stored_result, time_of, update
+
+if TYPE_CHECKING:
+    from .._task import BaseTask
 
 _BaseBackend: Any = DEFAULT.backend
 
@@ -77,7 +81,7 @@ class RaftqBackend(_BaseBackend):  # type: ignore[misc]
         enqueued = enqueued._replace(location=_registry.location_of(task))
         result = new_result(task, new_job_id().hex(), *as_json(task, [args, kwargs]))
         at = task.run_after and task.run_after.astimezone()
-        options = {**self._job_options, "queue": self._served_queue(task), "at": at}
+        options = {**self._job_options, "queue": self._checked_queue(task), "at": at}
         is_deferred = self._on_commit and transaction.get_connection().in_atomic_block
         if is_deferred:
             options["job_id"] = result.id
@@ -133,13 +137,13 @@ class RaftqBackend(_BaseBackend):  # type: ignore[misc]
     def _listed_queues(self) -> set[str]:
         return set(map(self._queue, self.queues or ["default"]))
 
-    def _served_queue(self, task: Any) -> str:
+    def _checked_queue(self, task: Any) -> str:
         """Returns a task's queue. Without `QUEUES`, Django accepts names that no worker knows."""
         queue = self._queue(task.queue_name)
         if queue not in self._listed_queues() and not app._serves(queue):
-            raise self._api.invalid_task(
-                f"no worker serves the queue {queue!r} of {task.module_path}: list it in "
-                f"TASKS[{self.alias!r}]['QUEUES']"
+            _registry.warn_once(
+                f"jobs in the queue {queue!r} may wait forever, because workers may not serve it "
+                f"by default: list it in TASKS[{self.alias!r}]['QUEUES']"
             )
         return queue
 

@@ -12,5 +12,10 @@ def process_id() -> int:
     return os.getpid()
 
 
+def held() -> str:
+    return "held"
+
+
+by_name = {"held": tasks.task(held)}
 renamed = tasks.task(lambda: "first")
 namesake = tasks.task(lambda: "second")
