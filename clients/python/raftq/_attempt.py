@@ -10,7 +10,7 @@ import logging
 import os
 import random
 import traceback
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -28,7 +28,7 @@ from ._core import (
     error_text,
     log,
 )
-from ._errors import AttemptEnded, is_consequence
+from ._errors import AttemptEnded, WorkerStopping, is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
 from ._logs import sink
@@ -149,7 +149,7 @@ def run_attempt(
             try:
                 value = task.function(*args, **kwargs)
                 if isinstance(value, CoroutineType):
-                    value = loop.run(value, context._is_cancelled)
+                    value = loop.run(_as_main_task(value, context), context._is_cancelled)
             except (asyncio.CancelledError, AttemptEnded) as error:
                 if reason := context._timeout_error():
                     raise TimeoutError(reason) from error
@@ -160,7 +160,7 @@ def run_attempt(
             if reason := context._timeout_error():  # The hooks must not see a success.
                 raise TimeoutError(reason)
             if context._has_yielded:
-                raise AttemptEnded
+                raise WorkerStopping
             result = _encode_result(task, value)
         return Outcome(result), None
     except BaseException as error:
@@ -176,6 +176,14 @@ def run_attempt(
         if count := context._steps_left_running:
             message = "%s, job %s: giving up on %d steps that did not finish within kill_after"
             log.warning(message, context.task, context.id, count)
+
+
+async def _as_main_task(coroutine: Awaitable[Any], context: Context) -> Any:
+    context._main_task = asyncio.current_task()
+    try:
+        return await coroutine
+    finally:
+        context._main_task = None
 
 
 def release(error: BaseException) -> None:

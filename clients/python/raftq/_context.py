@@ -15,6 +15,8 @@ from ._signature import arguments_of
 from ._steps import Cursor, Ledger
 
 if TYPE_CHECKING:
+    import asyncio
+
     from typing_extensions import ParamSpec
 
     P = ParamSpec("P")
@@ -73,6 +75,8 @@ class Context:
     _forgiven: int = field(default=0, repr=False, compare=False)
     """The number of attempts before the job's last known progress."""
     _steps_left_running: int = field(default=0, repr=False, compare=False)
+    _main_task: asyncio.Task[Any] | None = field(default=None, repr=False, compare=False)
+    """Set while an async task's own coroutine runs."""
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -103,8 +107,9 @@ class Context:
         returns the value as the function's return hint restores it from JSON.
 
         A step runs at least once, and an exception is not saved. Raises Final for a repeated name
-        or a value that cannot be saved, and AttemptEnded, which a task should not catch: it also
-        ends the attempt when the worker is stopping. Waits while the cluster is unavailable.
+        or a value that cannot be saved, and AttemptEnded, which a task should not catch. If the
+        worker is stopping, it ends the attempt with a BaseException, and the job resumes on another
+        worker. Waits while the cluster is unavailable.
         """
         result: T = self._ledger.step(name, function, args, kwargs)
         return result

@@ -45,10 +45,18 @@ class RetryAfter(_core.RetryAfter):
 
 class AttemptEnded(Exception):
     """A step cannot start or be saved, because its attempt was cancelled, timed out or moved to
-    another worker, because its worker is stopping, or because its task has returned."""
+    another worker, or because its task has returned."""
 
     def __str__(self) -> str:
         return "the attempt has ended, so it runs and saves no further step"
+
+
+class WorkerStopping(BaseException):
+    """Unwinds a task between two steps. Nothing has failed, and another worker continues the job,
+    so `except Exception` must not start the task's error handling."""
+
+    def __str__(self) -> str:
+        return "the worker is stopping, so another worker continues the job"
 
 
 class JobFailed(Exception):

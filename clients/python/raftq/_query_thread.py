@@ -10,8 +10,10 @@ import importlib
 import sys
 from collections.abc import Iterator
 from concurrent import futures
+from typing import TYPE_CHECKING, Any
 
-from ._context import Context
+if TYPE_CHECKING:
+    from ._context import Context
 
 
 @contextlib.contextmanager
@@ -36,6 +38,17 @@ def query_thread(job: Context) -> Iterator[None]:
 
 def close_connections() -> None:
     """Closes the connections of this thread, if the application uses Django."""
-    if database := sys.modules.get("django.db"):
-        if sys.modules["django.conf"].settings.configured:
-            database.connections.close_all()
+    if connections := _connections():
+        connections.close_all()
+
+
+def is_in_transaction() -> bool:
+    """Whether this thread is inside Django's `transaction.atomic()`."""
+    connections = _connections()
+    return bool(connections) and any(each.in_atomic_block for each in connections.all())
+
+
+def _connections() -> Any:
+    database = sys.modules.get("django.db")
+    is_used = database and sys.modules["django.conf"].settings.configured
+    return database.connections if database and is_used else None

@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, NoReturn, Union
 
-from ._errors import AttemptEnded
+from ._errors import AttemptEnded, WorkerStopping
 from ._event_loop import CANCEL_CHECK_S
+from ._query_thread import is_in_transaction
 
 if TYPE_CHECKING:
     from ._context import Context
@@ -86,21 +87,25 @@ class Scope:
         return True
 
     def check(self) -> Run | None:
-        """Raises AttemptEnded if no step may start. Returns the step that the caller is in."""
+        """Raises an exception if no step may start. Returns the step that the caller is in."""
         context = self._context
         with self._lock:
             parent = self._enclosing()
             is_over = self._is_closed or context._has_yielded or context._is_cancelled()
             if is_over or context._has_returned and not parent:
                 _tell(parent)
-                raise AttemptEnded
+                raise self.ended()
             return parent
+
+    def ended(self) -> BaseException:
+        """Returns the exception for a call that comes too late. All branches get the same kind."""
+        return WorkerStopping() if self._context._has_yielded else AttemptEnded()
 
     def start_step(self) -> Run | None:
         """Returns None if the attempt must yield, because its worker is stopping."""
         with self._lock:
             parent = self.check()
-            if not parent and self._context._is_stopping():
+            if not parent and self._must_yield():
                 return None
             self._runs.append(run := Run(parent, self._context._is_active()))
             return run
@@ -112,7 +117,7 @@ class Scope:
             is_late = not run and not parent and self._context._has_returned
             if self._is_closed or is_late or run and run.is_told:
                 _tell(parent)
-                raise AttemptEnded
+                raise self.ended()
             if not run:
                 self._runs.append(run := Run(parent, False))
             run.is_saving = True
@@ -132,7 +137,7 @@ class Scope:
 
     def should_yield_after(self, save: Run) -> bool:
         """Whether a cursor's save ends the attempt. A task that has been told is cleaning up."""
-        return not save.parent and not self._is_told and self._context._is_stopping()
+        return not save.parent and not self._is_told and self._must_yield()
 
     def yield_attempt(self) -> NoReturn:
         """Ends the attempt once its other steps have finished, which the exception could cancel."""
@@ -178,10 +183,19 @@ class Scope:
                 return
             yield CANCEL_CHECK_S
 
+    def _must_yield(self) -> bool:
+        """Unwinding a transaction would roll back the effects of steps that stay saved."""
+        return self._context._is_stopping() and not is_in_transaction()
+
     def _yield(self) -> NoReturn:
-        if not self._context._has_returned:
-            self._context._has_yielded = True
-        raise AttemptEnded
+        context = self._context
+        with self._lock:
+            if not context._has_returned and not context._has_yielded:
+                context._has_yielded = True
+                # `gather(return_exceptions=True)` would hand the exception to the task as a result.
+                if (main := context._main_task) and main is not _caller():
+                    main.get_loop().call_soon_threadsafe(main.cancel)
+        raise self.ended()
 
     def _has_calls(self) -> bool:
         with self._lock:

@@ -192,7 +192,7 @@ class Ledger:
     def _finished(self, run: Run, codec: ValueCodec, value: object) -> _Result:
         """Returns the step's first result, and admits its save."""
         if run.is_told:
-            raise AttemptEnded
+            raise self.scope.ended()
         if codec.name not in self._results:
             duration_ms = round((time.monotonic() - run.started) * 1000)
             data = codec.encode(value)
@@ -269,7 +269,7 @@ class Cursor(Generic[T]):
     def save(self, value: T) -> None:
         """Replaces the value, and returns once a majority of the nodes has it on disk.
 
-        If the worker is stopping, it then raises AttemptEnded, and another worker continues.
+        If the worker is stopping, it then ends the attempt as `Context.step` does.
         """
         data, scope = self._codec.encode(value), self._ledger.scope
         scope.note_loop(self._codec.name)

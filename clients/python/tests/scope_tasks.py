@@ -7,6 +7,7 @@ import gc
 import multiprocessing
 import os
 import signal
+import sys
 import threading
 import time
 import weakref
@@ -141,7 +142,7 @@ async def aeffect(path: Path, number: int) -> None:
 
 def in_steps(path: Path) -> None:
     for number in range(3):
-        with contextlib.suppress(Exception):  # This must not complete the job early.
+        with contextlib.suppress(BaseException):  # This must not complete the job early.
             raftq.current().step(str(number), effect, path, number)
 
 
@@ -186,6 +187,48 @@ def nested(path: Path) -> None:
 
     job.step("outer", outer)
     job.step("last", effect, path, 2)
+
+
+@contextlib.contextmanager
+def refunding(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except Exception:
+        note(path, "refunded")
+        raise
+
+
+def refunds(path: Path) -> None:
+    job = raftq.current()
+    with refunding(path), ThreadPoolExecutor(1) as pool:
+        for number in range(3):
+            pool.submit(job.step, str(number), effect, path, number).result()
+
+
+async def aship(path: Path, name: str) -> None:
+    """Two branches reach their next step after the stop. One of them has the effects."""
+    job = raftq.current()
+    with refunding(path):
+        if name == "ship":
+            await in_asteps(path)
+        else:
+            await job.astep("wait", await_file, path, ".go")
+            await job.astep("after", asyncio.sleep, 0)
+
+
+async def refunds_after_gather(path: Path) -> None:
+    if any(await asyncio.gather(aship(path, "ship"), aship(path, "mail"), return_exceptions=True)):
+        note(path, "refunded")
+
+
+async def refunds_after_group(path: Path) -> None:
+    if sys.version_info >= (3, 11):
+        with refunding(path):
+            async with asyncio.TaskGroup() as group:
+                for name in ("ship", "mail"):
+                    group.create_task(aship(path, name))
+    else:
+        await refunds_after_gather(path)
 
 
 @app.task
@@ -320,6 +363,7 @@ FAILING_SIBLINGS = everywhere(sibling_fails, asibling_fails, cancels_a_thread, r
 LEAVING = everywhere(leaves_a_step, kill_after="100ms")
 RESUMING = everywhere(in_steps, in_asteps, with_cursor, with_acursor, nested)
 RESUMING.append(with_two_cursors)
+REFUNDING = everywhere(refunds, refunds_after_gather, refunds_after_group)
 OUTLASTING = everywhere(outlasts_timeout, timeout="1s", retries=1)
 CLEANING = everywhere(cleans_up, acleans_up)
 RACING = everywhere(races, retries=1)

@@ -408,6 +408,13 @@ class Results(unittest.TestCase):
         self.assertEqual((result.status, result.attempts, result.errors), ("SUCCESSFUL", 1, []))
         self.assertEqual(result.started_at, started_at)
 
+    def test_a_deploy_rolls_back_no_transaction(self):
+        worker = cluster.start_worker("atomic", "raftq.django", "--queue=atomic", "--grace=1m")
+        job = shop.steps_in_transaction.options(queue="atomic").submit()
+        until(job.checkpoints, "the first step")
+        worker.terminate()
+        self.assertEqual((worker.wait(DEADLINE_S), job.status), (0, "completed"))
+
     def test_an_error_has_only_its_traceback(self):
         error = finished(shop.misbehave.enqueue("chain")).errors[-1]
         self.assertIs(error.exception_class, ValueError)

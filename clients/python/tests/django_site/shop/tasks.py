@@ -11,7 +11,7 @@ from typing import Any
 
 import django
 from asgiref.sync import sync_to_async
-from django.db import connection
+from django.db import connection, transaction
 from django.utils import timezone, translation
 from raftq import Final, RetryAfter, current
 from raftq.django import app
@@ -147,6 +147,18 @@ def long_running() -> None:
     job = current()
     for number in range(1000 if os.environ["ROLE"] == "deployed" else 0):
         job.step(str(number), time.sleep, 0.05)
+
+
+@app.task
+def steps_in_transaction() -> None:
+    """Takes a step and saves a cursor after its worker has begun to stop."""
+    job = current()
+    with transaction.atomic():
+        job.step("first", query, "SELECT 1")
+        while not job._is_stopping():
+            time.sleep(0.05)
+        job.step("second", query, "SELECT 2")
+        job.cursor("rows", 0).save(1)
 
 
 @tasks.task
