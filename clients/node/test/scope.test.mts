@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
-import { App, type Job, type RunningJob, type TaskOptions } from 'raftq';
+import { Aborted, App, type Job, type RunningJob, type TaskOptions } from 'raftq';
 
 import { failure, testBoth } from './behaviour.mjs';
 import { signalSelf } from './blocking-app.mjs';
@@ -256,6 +256,38 @@ test('an at-most-once job keeps running its steps in the grace', async (t) => {
     await job.step('b', () => null);
   });
   assert.deepEqual(atExit, ['a', 'b']);
+});
+
+test('a job with an interruption limit keeps running its steps in the grace', async (t) => {
+  const app = new App({ logger: quiet });
+  app.task('limited', { queue: 'limited' }, async (_: unknown, job) => {
+    await job.step('a', () => void stop());
+    await job.step('b', () => null);
+  });
+  const flags = ['--queue', 'limited', '--meta', 'task=limited', '--interruptions', '0'];
+  const id = await cluster.cli('submit', ...flags, '--payload', 'null');
+  const stopped = latch();
+  app.onStop(stopped.open);
+  const stop = work(t, app, { grace: '1m' });
+  await stopped.opened;
+  assert.equal((await app.job(id).info()).status, 'completed');
+});
+
+test('a deploy runs cleanup, is told apart from a failure, and starts no step', async (t) => {
+  const events: unknown[] = [];
+  await throughDeploy(t, { queue: 'refund' }, '1m', async (job, deploy) => {
+    await job.step('charge', deploy);
+    try {
+      await job.step('ship', () => events.push('ship'));
+    } catch (error) {
+      events.push(job.signal.aborted && error instanceof Aborted && error.why);
+      await job.step('refund', () => events.push('refund'));
+    } finally {
+      await sleep(50);
+      events.push('cleanup');
+    }
+  });
+  assert.deepEqual(events, ['shutdown', 'cleanup', 'ship', 'cleanup']);
 });
 
 test('a worker starts no job after a signal that arrived during a blocking handler', async () => {

@@ -1,5 +1,6 @@
 """Nothing outlives an attempt or passes to the next, and a deploy repeats no step."""
 
+import json
 import os
 import signal
 from unittest import mock
@@ -131,12 +132,7 @@ class Workers(ClusterCase):
         old = self.worker("old", "--grace=1m")
         started = self.start(tasks.RESUMING, "0", "1")
         ((_, last_path, last_job),) = self.start(tasks.RESUMING[:1], "0", "1", at_most_once=True)
-        ((_, witness, _),) = self.start([tasks.notices_the_stop], "started")
-        old.terminate()
-        until(lambda: "ended" in words(witness), "the worker to stop")
-        for path in (last_path, *(path for _, path, _ in started)):
-            path.with_suffix(".go").touch()
-        self.assertEqual(old.wait(DEADLINE_S), 0)
+        self.deploy(old, [last_path, *(path for _, path, _ in started)])
         self.assertEqual((last_job.status, words(last_path)), ("completed", ["0", "1", "2"]))
         for task, path, job in started:
             self.assertEqual((job.status, words(path)), ("pending", ["0", "1"]), task.name)
@@ -144,6 +140,35 @@ class Workers(ClusterCase):
         for task, path, job in started:
             job.result(DEADLINE_S)
             self.assertEqual((job.info().attempt, words(path)), (1, ["0", "1", "2"]), task.name)
+
+    def deploy(self, old, paths):
+        """Stops a worker, and then lets its jobs reach their next step."""
+        ((_, witness, _),) = self.start([tasks.notices_the_stop], "started")
+        old.terminate()
+        until(lambda: "ended" in words(witness), "the worker to stop")
+        for path in paths:
+            path.with_suffix(".go").touch()
+        self.assertEqual(old.wait(DEADLINE_S), 0)
+
+    def test_a_deploy_runs_no_error_handling(self):
+        old = self.worker("refunding", "--grace=1m")
+        started = self.start(tasks.REFUNDING, "0", "1")
+        self.deploy(old, [path for _, path, _ in started])
+        for task, path, job in started:
+            with self.subTest(task.name):
+                self.assertEqual((job.status, words(path)), ("pending", ["0", "1"]))
+                job.cancel()
+        self.assertNotIn("Traceback", old.log())
+
+    def test_a_job_with_an_interruption_limit_continues_in_the_grace(self):
+        old, path = self.worker("limited", "--grace=1m"), self.new_path()
+        payload, meta = json.dumps({"path": str(path)}).encode(), {"task": "in_steps"}
+        options = {"interruptions": 0, "lease": "5m", "meta": meta}
+        job_id = tasks.app.client.submit(payload=payload, queue="tasks", **options)
+        until(lambda: words(path) == ["0", "1"], "the job to start")
+        self.deploy(old, [path])
+        status = tasks.app.job(job_id.hex()).status
+        self.assertEqual((status, words(path)), ("completed", ["0", "1", "2"]))
 
     def test_jobs_wait_while_their_process_cannot_start(self):
         outage = self.new_path()

@@ -200,8 +200,9 @@ class Runner {
         else this.#app.monitor.warn(`${label(job)}: ${message}`);
         abort.abort(reason);
       },
-      // A requeue would fail an at-most-once job, and would let a suspect crash workers for free.
-      isStopping: () => this.#isStopping && !this.#hasSuspects && !job.at_most_once,
+      // A requeue could fail a limited job, and would let a suspect crash workers for free.
+      isStopping: () =>
+        this.#isStopping && !this.#hasSuspects && !job.at_most_once && !job.has_interruption_limit,
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,

@@ -180,6 +180,7 @@ class Job:
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
         self.keep_output: int = sent.get("keep_output") or OUTPUT_BYTES_MAX
         self.at_most_once: bool = sent.get("at_most_once", False)
+        self._has_interruption_limit: bool = sent.get("has_interruption_limit", False)
         self.has_checkpoints: bool = sent.get("has_checkpoints", False)
         self.slots: int = sent.get("slots") or 1
         self.resources: Dict[str, Union[int, List[str]]] = sent.get("resources") or {}
@@ -216,8 +217,10 @@ class Job:
         return self._is_dropped or now >= self._times_out
 
     def _is_stopping(self) -> bool:
-        """Whether the attempt should end at its next step, so that another worker can continue the job."""
-        return bool(self._worker._stops or self._worker._fault) and not self.at_most_once
+        """Whether the attempt should end at its next step, so that another worker can continue the job. A job
+        that the requeue could fail uses the grace period instead."""
+        return (bool(self._worker._stops or self._worker._fault)
+                and not self.at_most_once and not self._has_interruption_limit)
 
     def _is_overdue(self) -> bool:
         """Whether a cancelled attempt has no time left: it is about to be reported, or its lease is over."""
