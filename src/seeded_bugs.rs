@@ -151,10 +151,20 @@ pub enum Bug {
     CursorRewinds,
     /// An assignment says that a released job has no checkpoints.
     AssignmentHidesSteps,
+    /// A leader stays in office although its entries reach no majority.
+    StalledLeaderStays,
+    /// A follower counts as stalled until a whole message has arrived.
+    SlowLinkStalls,
+    /// No finding reports that nothing commits.
+    StallUnreported,
+    /// Followers that reach the leader are assumed to reach each other.
+    LinksAssumed,
+    /// The leader does not slow down for a voter that is catching up.
+    LaggingVoterIgnored,
 }
 
 impl Bug {
-    pub const ALL: [Self; 67] = [
+    pub const ALL: [Self; 72] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -222,6 +232,11 @@ impl Bug {
         Self::StaleAttemptSaves,
         Self::CursorRewinds,
         Self::AssignmentHidesSteps,
+        Self::StalledLeaderStays,
+        Self::SlowLinkStalls,
+        Self::StallUnreported,
+        Self::LinksAssumed,
+        Self::LaggingVoterIgnored,
     ];
 
     #[must_use]
@@ -294,6 +309,11 @@ impl Bug {
             Self::StaleAttemptSaves => "stale-attempt-saves",
             Self::CursorRewinds => "cursor-rewinds",
             Self::AssignmentHidesSteps => "assignment-hides-steps",
+            Self::StalledLeaderStays => "stalled-leader-stays",
+            Self::SlowLinkStalls => "slow-link-stalls",
+            Self::StallUnreported => "stall-unreported",
+            Self::LinksAssumed => "links-assumed",
+            Self::LaggingVoterIgnored => "lagging-voter-ignored",
         }
     }
 }

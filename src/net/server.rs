@@ -186,8 +186,11 @@ impl Net {
     }
 
     /// Sends this node's condition to every peer that supports it.
-    pub(crate) fn report_condition(&self, condition: Condition) {
-        self.links().values().for_each(|link| link.control.report(condition));
+    pub(crate) fn report_condition(&self, mut condition: Condition) {
+        if let Some(links) = &mut condition.links {
+            self.ctx.lanes.arrivals.add_to(links);
+        }
+        self.links().values().for_each(|link| link.control.report(&condition));
     }
 
     /// Starts notifying the leader of a shortage, until the metrics show that it has ended.

@@ -1,8 +1,8 @@
 //! The Raft core: it takes messages, ticks and proposals, and returns [`Effects`].
 //!
 //! This file holds the state and the entry points. The protocol is in `election`, `bootstrap`,
-//! `follower`, `replication`, `flow`, `durability`, `apply`, `read`, `transfer`, `members` and
-//! `healing`.
+//! `follower`, `replication`, `flow`, `progress`, `durability`, `apply`, `read`, `transfer`,
+//! `members` and `healing`.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -58,6 +58,8 @@ pub struct Raft {
     /// When the leader's last message arrived.
     pub(super) leader_seen: u64,
     pub(super) election_deadline: u64,
+    /// Until this time, the node lets others campaign first, because it has resigned.
+    pub(super) resigned_until: u64,
     /// The pre-votes received in the current round, including this node's own.
     pub(super) pre_votes: BTreeMap<NodeId, bool>,
     /// The votes received as this term's candidate, including this node's own. They outlast the
@@ -118,6 +120,7 @@ impl Raft {
             leader: None,
             leader_seen: 0,
             election_deadline: 0,
+            resigned_until: 0,
             pre_votes: BTreeMap::new(),
             votes: BTreeMap::new(),
             votes_due: 0,

@@ -74,7 +74,8 @@ impl Raft {
 
     pub(super) fn reset_election_timer(&mut self) {
         let (min, max) = (self.config.election_ticks_min, self.config.election_ticks_max);
-        self.election_deadline = self.now + self.rng.between(min, max);
+        self.election_deadline =
+            self.now + self.rng.between(min, max) + self.campaign_delay_ticks();
     }
 
     /// Sends a message to the other voters.

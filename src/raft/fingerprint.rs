@@ -118,6 +118,7 @@ impl Raft {
             leader,
             leader_seen: _,
             election_deadline: _,
+            resigned_until: _,
             pre_votes,
             votes,
             votes_due,

@@ -3,6 +3,7 @@
 
 use crate::raft::core::{Raft, Role};
 use crate::raft::message::Message;
+use crate::raft::meter::Meter;
 use crate::raft::peer::{Peer, ReplicationMode, Transfer};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, NodeId, TICK_MS};
@@ -17,9 +18,8 @@ const WINDOW_TICKS: u64 = 500 / TICK_MS;
 /// A link is backed up while it carries this fraction of the smallest window: 16 KiB.
 const BACKED_UP_PART: usize = 32;
 
-/// The leader slows down for a voter whose lag is in this range, although a majority is ahead of
-/// it. The voter's worker would otherwise lose its jobs. A voter that lags more is left behind.
-const STRAGGLER_TICKS: std::ops::Range<u64> = 1_000 / TICK_MS..2_500 / TICK_MS;
+/// A voter that is this far behind needs time to catch up.
+const LAGGING_TICKS: u64 = 1_000 / TICK_MS;
 
 /// How long the leader keeps entries for a follower that is catching up.
 const CATCH_UP_TICKS_MAX: u64 = 600_000 / TICK_MS;
@@ -31,11 +31,14 @@ pub(super) struct Flow {
     /// The bytes committed recently, and when the last commit happened.
     recent_bytes: u64,
     committed_at: u64,
+    /// The same bytes over a longer time.
+    committed: Meter,
 }
 
 impl Default for Flow {
     fn default() -> Self {
-        Self { window_bytes_min: WINDOW_BYTES_MIN, recent_bytes: 0, committed_at: 0 }
+        let committed = Meter::default();
+        Self { window_bytes_min: WINDOW_BYTES_MIN, recent_bytes: 0, committed_at: 0, committed }
     }
 }
 
@@ -43,6 +46,7 @@ impl Flow {
     pub(super) fn committed(&mut self, bytes: usize, now: u64) {
         self.recent_bytes = self.recent_bytes(now) + bytes as u64;
         self.committed_at = now;
+        self.committed.add(bytes as u64, now);
     }
 
     fn recent_bytes(&self, now: u64) -> u64 {
@@ -89,15 +93,35 @@ impl Raft {
     /// Returns whether large writes should wait, because the links or disks are still busy with
     /// earlier ones. `drafted_bytes` are about to be proposed.
     pub(crate) fn is_congested(&self, drafted_bytes: usize) -> bool {
-        let least = self.flow.window_bytes_min;
-        let is_straggler = |peer: &Peer| {
-            STRAGGLER_TICKS.contains(&peer.lag.ticks)
-                && peer.inflight_bytes >= least
-                && self.is_responsive(peer.id)
-        };
-        let window = self.flow.recent_bytes(self.now).max(least as u64);
+        let window = self.flow.recent_bytes(self.now).max(self.flow.window_bytes_min as u64);
         (self.leading.uncommitted_bytes + drafted_bytes) as u64 >= window
-            || self.voting_peers().any(is_straggler)
+    }
+
+    pub(crate) fn uncommitted_bytes(&self) -> usize {
+        self.leading.uncommitted_bytes
+    }
+
+    pub(crate) fn committed_bytes_per_s(&self) -> u64 {
+        self.flow.committed.bytes_per_s(self.now)
+    }
+
+    /// On a leader, returns the present and future voters that are behind by both time and size, with
+    /// the bytes that each stores per second. One whose syncs are merely late lacks too little.
+    pub(crate) fn lagging_voters(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let lacks_much = |peer: &Peer| {
+            peer.inflight_bytes >= self.flow.window_bytes_min
+                || peer.read.is_some()
+                || matches!(peer.feed, ReplicationMode::Snapshot(_))
+        };
+        let is_lagging = move |peer: &&Peer| {
+            peer.lag.ticks >= LAGGING_TICKS
+                && lacks_much(peer)
+                && self.responds(peer)
+                && !peer.progress.is_stalled()
+                && self.configuration().member(peer.id).is_some_and(|it| !it.is_observer)
+        };
+        let lagging = self.peers.iter().filter(is_lagging);
+        lagging.map(|peer| (peer.id, peer.progress.stored_bytes_per_s(self.now)))
     }
 
     /// Returns the size above which a single write counts as large.

@@ -15,12 +15,19 @@ mod healing;
 mod log;
 mod members;
 pub mod message;
+mod meter;
 mod peer;
+mod progress;
 pub mod quorum;
 mod read;
 mod replication;
 mod rng;
 pub mod status;
 mod transfer;
+
+#[cfg(feature = "server")]
+pub(crate) use meter::{METERED_TICKS, Meter};
+#[cfg(feature = "server")]
+pub(crate) use progress::Intake;
 
 pub use crate::compat::raft::*;

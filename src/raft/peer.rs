@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 use crate::raft::flow::Lag;
+use crate::raft::progress::Progress;
 use crate::raft::status::{PeerState, PeerStatus};
 use crate::types::{DirId, Index, NodeId};
 
@@ -84,6 +85,7 @@ pub(super) struct Peer {
     /// How many responses in a row have rejected entries that the peer had acknowledged earlier.
     pub(super) rollback_signs: u8,
     pub(super) lag: Lag,
+    pub(super) progress: Progress,
     /// The leader's snapshot index when the last transfer began.
     pub(super) offered_index: Index,
     /// Transfers that have failed since the peer last received entries.
@@ -114,6 +116,7 @@ impl Peer {
             healing: None,
             rollback_signs: 0,
             lag: Lag::default(),
+            progress: Progress::default(),
             offered_index: Index(0),
             failed_transfers: 0,
             is_paused: false,
@@ -186,7 +189,8 @@ impl Peer {
     }
 
     /// Records that the peer's log is durable up to `match_index`.
-    pub(super) fn accepted(&mut self, match_index: Index) {
+    pub(super) fn accepted(&mut self, match_index: Index, now: u64) {
+        let (is_news, inflight_bytes) = (match_index > self.match_index, self.inflight_bytes);
         self.rollback_signs = 0;
         self.match_index = self.match_index.max(match_index);
         self.next_index = self.next_index.max(self.match_index.next());
@@ -196,6 +200,9 @@ impl Peer {
             }
             self.inflight.pop_front();
             self.inflight_bytes -= bytes;
+        }
+        if is_news {
+            self.progress.record_stored(inflight_bytes - self.inflight_bytes, now);
         }
     }
 
@@ -232,6 +239,7 @@ impl Peer {
             is_voter: _,
             rollback_signs: _,
             lag: _,
+            progress: _,
             offered_index: _,
             failed_transfers: _,
             is_paused: _,

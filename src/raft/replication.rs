@@ -108,6 +108,8 @@ impl Raft {
         self.announce_commit();
         for peer in &mut self.peers {
             peer.lag.measure(peer.match_index, self.log.last_index(), self.now);
+            let responds = self.now - peer.contact <= self.config.check_quorum_ticks;
+            peer.progress.tick(responds && peer.awaits_data(self.log.last_index()), self.now);
             let is_due = match peer.feed {
                 // A follower that is down gets no further offers.
                 ReplicationMode::Snapshot(Transfer::Paused { until }) => {
@@ -149,11 +151,23 @@ impl Raft {
         self.applied_index.next() < self.leading.first_index
     }
 
+    /// On a new leader, returns the term of its predecessor. No leader of a term between the two has
+    /// committed an entry, because this log would have it.
+    #[cfg(feature = "server")]
+    pub(crate) fn previous_leader_term(&self) -> Option<Term> {
+        self.log.term_at(self.leading.first_index.prev())
+    }
+
     /// Returns whether a majority has responded recently. Without a majority, this leader cannot
     /// commit and may already have a successor.
     fn is_in_touch(&self) -> bool {
         let since = self.quorum_of(self.now, |peer| peer.contact);
         self.now - since <= self.config.check_quorum_ticks
+    }
+
+    /// Returns whether a follower responds often enough to keep this leader in office.
+    pub(super) fn responds(&self, peer: &Peer) -> bool {
+        self.now - peer.contact <= self.config.check_quorum_ticks
     }
 
     /// Checks whether a proposal can be accepted.
@@ -391,7 +405,7 @@ impl Raft {
         let first_index = self.log.first_index();
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from) else { return };
         let is_news = match_index > peer.match_index;
-        peer.accepted(match_index);
+        peer.accepted(match_index, self.now);
         match peer.feed {
             ReplicationMode::Replicate => {}
             ReplicationMode::Probe { .. } => peer.stream(session),

@@ -2,7 +2,8 @@
 //!
 //! The log is strictly ordered, so every large entry delays the cancels, registrations and small
 //! reports behind it. While the write window is full (`raft/flow.rs`), submits and large reports
-//! therefore wait here, where they can still be rejected without an unknown outcome.
+//! therefore wait here, where they can still be rejected without an unknown outcome. They also wait
+//! here for a voter that is catching up (`leader/throttle.rs`).
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,7 @@ use crate::raft::core::Role;
 use crate::replica::core::Replica;
 use crate::replica::input::Input;
 use crate::replica::outcomes::RETRY_AFTER_MS;
-use crate::types::{TICK_MS, Ticks};
+use crate::types::{NodeId, TICK_MS, Ticks};
 use crate::wire::calls::Lane;
 use crate::wire::message::Refusal;
 
@@ -29,13 +30,13 @@ pub(super) struct Backlog<W> {
     reports: VecDeque<Input<W>>,
     /// Submits and the other requests of their lane, which keep their order.
     proposals: VecDeque<Input<W>>,
-    /// When a request last waited long for the write window.
-    pub(super) saturated_at: Option<Ticks>,
+    /// When a request last waited long, and the voter that it waited for, if any.
+    pub(super) saturation: Option<(Ticks, Option<NodeId>)>,
 }
 
 impl<W> Default for Backlog<W> {
     fn default() -> Self {
-        Self { reports: VecDeque::new(), proposals: VecDeque::new(), saturated_at: None }
+        Self { reports: VecDeque::new(), proposals: VecDeque::new(), saturation: None }
     }
 }
 
@@ -70,7 +71,7 @@ impl<W> Replica<W> {
             while let Some(input) = self.backlog.queue(is_proposal).pop_front() {
                 let waited = self.now.0.saturating_sub(arrival(&input).0);
                 if waited >= LONG_WAIT_TICKS && !self.clock.is_unset() {
-                    self.backlog.saturated_at = Some(self.now);
+                    self.backlog.saturation = Some((self.now, self.awaited_voter()));
                 }
                 if !self.must_wait(&input) {
                     self.step.has_new_work = true;
@@ -94,8 +95,12 @@ impl<W> Replica<W> {
             self.update_clock_offset();
         }
         let is_change = || !matches!(input, Input::Request { request, .. } if !request.is_change());
-        self.clock.is_unset() && is_change()
-            || self.raft.is_congested(self.drafts.bytes()) && self.needs_window(input)
+        let is_full = self.raft.is_congested(self.drafts.bytes()) || self.awaited_voter().is_some();
+        self.clock.is_unset() && is_change() || is_full && self.needs_window(input)
+    }
+
+    fn awaited_voter(&self) -> Option<NodeId> {
+        self.leader.as_ref()?.throttle.waits_for()
     }
 
     fn needs_window(&self, input: &Input<W>) -> bool {
@@ -105,10 +110,16 @@ impl<W> Replica<W> {
     }
 
     fn serve(&mut self, input: Input<W>) {
+        let pending_bytes = |it: &Self| it.raft.uncommitted_bytes() + it.drafts.bytes();
+        let before = self.needs_window(&input).then(|| pending_bytes(self));
         if let Input::Submits { jobs, arrived } = input {
             self.submits(jobs, arrived);
         } else if let Input::Request { request, waiter, arrived } = input {
             self.authorized_request(request, waiter, arrived);
+        }
+        let added = before.map(|before| pending_bytes(self).saturating_sub(before));
+        if let Some((leader, bytes)) = self.leader.as_mut().zip(added) {
+            leader.throttle.admit(bytes, self.now);
         }
     }
 

@@ -243,6 +243,9 @@ impl<W> Replica<W> {
         if let Some(leader) = self.leader.as_mut().filter(|_| elapsed.0 > STOOD_STILL_TICKS) {
             leader.liveness.fresh_window(&self.machine, lease_now);
         }
+        if let Some(leader) = &mut self.leader {
+            leader.throttle.update(&self.raft, self.now);
+        }
         elapsed
     }
 
@@ -263,6 +266,7 @@ impl<W> Replica<W> {
         self.step.is_raft_due = elapsed > idle;
         if self.step.is_raft_due {
             self.raft.tick(Ticks(elapsed - idle));
+            self.resign_if_stalled();
         }
         self.follow_leadership();
     }

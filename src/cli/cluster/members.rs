@@ -27,6 +27,9 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// briefly.
 const LOOKS_MIN: u64 = 5;
 
+/// The same, while all nodes are alive. The followers dial a restarted node within a second.
+const LOOKS_MIN_IF_ALIVE: u64 = 20;
+
 /// Options of `cluster remove`.
 #[derive(Clone, Debug, Args)]
 pub struct RemoveArgs {
@@ -87,7 +90,7 @@ pub(super) fn may_stop(
 ) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let ids: Vec<NodeId> = args.ids.iter().copied().map(NodeId).collect();
-    let (mut looks, mut goal) = (0, Index(0));
+    let (mut looks, mut looks_min, mut goal) = (0, LOOKS_MIN, Index(0));
     let mut interval = PollInterval::up_to(POLL_PAUSE);
     let (verdict, keeps_quorum) = loop {
         let quorum = session.health(None).and_then(|health| {
@@ -95,13 +98,17 @@ pub(super) fn may_stop(
             if looks % LOOKS_MIN == 0 {
                 goal = health.status.commit_index;
             }
+            let voters = || health.status.voters();
+            if voters().all(|it| it.is_alive) && health.status.in_sync.len() < voters().count() {
+                looks_min = LOOKS_MIN_IF_ALIVE;
+            }
             judge(&health, &ids, goal, is_ready)
         });
         let keeps_quorum = quorum.as_ref().ok().map(Result::is_ok);
         let verdict = quorum.and_then(|verdict| verdict);
         looks += 1;
         let may_change = |no: &Failure| {
-            (no.exit == Exit::Unhealthy && (args.wait || looks < LOOKS_MIN))
+            (no.exit == Exit::Unhealthy && (args.wait || looks < looks_min))
                 || (no.exit == Exit::Unreachable && args.wait)
         };
         if !verdict.as_ref().is_err_and(may_change) || deadline.has_passed() {
@@ -123,14 +130,15 @@ pub(super) fn may_stop(
 }
 
 /// Explains whether the cluster keeps its quorum without these nodes. The outer error is any other
-/// obstacle. A remaining node counts only if it has stored the entries up to `goal`, and has no
-/// problem that would stop submits.
+/// obstacle. A remaining node counts only if it has stored the entries up to `goal`, has no problem
+/// that would stop submits, and can reach the others.
 fn judge(
-    Health { status, findings }: &Health,
+    health: &Health,
     ids: &[NodeId],
     goal: Index,
     is_ready: &dyn Fn(&str) -> bool,
 ) -> Result<Result<String, Failure>, Failure> {
+    let Health { status, findings } = health;
     if !status.from_leader {
         return Err(Failure::new(Exit::Unreachable, "no: there is no leader"));
     }
@@ -149,20 +157,13 @@ fn judge(
         let no = format!("no: damaged data is not repaired yet on node {}", node.id);
         return Err(Failure::new(Exit::Unhealthy, no).hint("See that node's log for what to do"));
     }
-    let problem = |id| {
-        findings
-            .iter()
-            .find(|it| it.is_problem && it.node == Some(id) && it.kind != kinds::UNREACHABLE)
+    let rest = || status.voters().filter(|node| !ids.contains(&node.id));
+    let has_all = |node: &NodeStatus| node.match_index >= goal || status.leader == Some(node.id);
+    let up: Vec<NodeId> = match status.in_sync.as_slice() {
+        [] => rest().filter(|it| it.is_alive && is_ready(&it.addr)).map(|it| it.id).collect(),
+        _ => health.voters_without(ids, &has_all),
     };
-    let is_in_sync = |node: &&NodeStatus| match status.in_sync.as_slice() {
-        [] => node.is_alive && is_ready(&node.addr),
-        in_sync => {
-            let has_all = node.match_index >= goal || status.leader == Some(node.id);
-            in_sync.contains(&node.id) && has_all && problem(node.id).is_none()
-        }
-    };
-    let rest = status.voters().filter(|node| !ids.contains(&node.id));
-    let (up, down): (Vec<&NodeStatus>, Vec<&NodeStatus>) = rest.partition(is_in_sync);
+    let down: Vec<NodeId> = rest().map(|node| node.id).filter(|id| !up.contains(id)).collect();
     let voters = status.voters().count();
     let count = format!(
         "{} of {voters} voters would be up, and a quorum is {}",
@@ -176,9 +177,10 @@ fn judge(
     Ok(Err(match down.as_slice() {
         [] => no.hint("The cluster would stop accepting jobs, but would not lose any"),
         down => {
-            let ids = NodeId::list(down.iter().map(|node| node.id));
-            let no = no.hint(format!("Down or catching up: node {ids}"));
-            let problems = down.iter().filter_map(|node| problem(node.id));
+            let ids = NodeId::list(down.iter().copied());
+            let no = no.hint(format!("Cut off, down or catching up: node {ids}"));
+            let links = findings.iter().filter(|it| it.kind == kinds::LINK_DOWN);
+            let problems = down.iter().filter_map(|id| health.problem_of(*id)).chain(links);
             problems.fold(no, |no, problem| no.hint(problem.to_string()))
         }
     }))

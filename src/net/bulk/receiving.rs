@@ -1,5 +1,6 @@
 //! The follower's end of a snapshot transfer.
 
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +8,13 @@ use std::time::Duration;
 use async_std::channel;
 use async_std::future::timeout;
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt};
 
 use crate::net::bulk::repair;
 use crate::net::connection;
 use crate::net::connection::Frames;
 use crate::net::inbox::PeerEvent;
+use crate::net::peer::arrivals::Source;
 use crate::net::peer::control;
 use crate::net::shared::{Ctx, Lane, SnapshotFile};
 use crate::queue::machine::Machine;
@@ -52,7 +54,8 @@ impl Opening {
 
 /// Serves one bulk connection, which carries one snapshot, one repair message or a control link.
 pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
-    let ended = match next_frame(ctx, &mut frames, ctx.config.patience.bulk, Opening::read).await {
+    let opening = next_frame(ctx, &mut frames, ctx.config.patience.bulk, Opening::read, |_| {});
+    let ended = match opening.await {
         Ok(Opening::Snapshot(first)) => receive(ctx, &mut frames, first, node, dir).await,
         Ok(Opening::Repair(message)) => {
             return match repair::serve(ctx, &mut frames, node, message).await {
@@ -169,11 +172,16 @@ async fn take_file(
         )));
     }
     send_message(ctx, frames, &BulkMessage::Accept { id: file.id, offset: next }).await?;
+    let mut received = ctx.lanes.arrivals.counter(Source::Snapshot);
     while next < file.bytes {
+        let count = |partial_bytes: usize| received.set(Some(next + partial_bytes as u64));
+        let chunk =
+            next_frame(ctx, frames, ctx.config.patience.bulk, BulkMessage::from_frame, count);
         let heard = futures::select_biased! {
             _ = taken_away.recv().fuse() => return Ok(Err("superseded by a newer offer".into())),
-            heard = hear(ctx, frames, ctx.config.patience.bulk).fuse() => heard?,
+            heard = chunk.fuse() => heard?,
         };
+        received.set(None);
         let BulkMessage::Chunk { id, offset, data } = heard else {
             return Ok(Err("expected a snapshot chunk".into()));
         };
@@ -231,18 +239,28 @@ pub(super) async fn send_message(
 
 /// Waits for the next message, ignoring skippable frames.
 pub async fn hear(ctx: &Ctx, frames: &mut Frames, patience: Duration) -> io::Result<BulkMessage> {
-    next_frame(ctx, frames, patience, BulkMessage::from_frame).await
+    next_frame(ctx, frames, patience, BulkMessage::from_frame, |_| {}).await
 }
 
+/// While the frame is incomplete, `on_wait` gets the number of its bytes that have arrived.
 async fn next_frame<T>(
     ctx: &Ctx,
     frames: &mut Frames,
     patience: Duration,
     read: fn(&Frame) -> Result<T, WireError>,
+    mut on_wait: impl FnMut(usize),
 ) -> io::Result<T> {
     connection::within(patience, async {
         loop {
-            let frame = connection::next(frames).await.map_err(connection::io_error)?;
+            let frame = poll_fn(|cx| {
+                let polled = frames.poll_next_unpin(cx);
+                if polled.is_pending() {
+                    on_wait(frames.read_buffer().len());
+                }
+                polled
+            });
+            let frame = frame.await.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let frame = frame.map_err(connection::io_error)?;
             match read(&frame) {
                 Ok(message) => return Ok(message),
                 Err(error) if error.is_skippable() => {}

@@ -297,13 +297,16 @@ pub fn health(shared: &Shared) -> Result<(), String> {
     }
 }
 
-/// Checks that the node has a leader and has caught up with it.
+/// Checks that the node has caught up with a leader that can commit.
 pub fn readiness(shared: &Shared) -> Result<(), String> {
     let view = shared.view.load();
     if view.stopping {
         Err("stopping".into())
     } else if view.ready {
-        Ok(())
+        match shared.view.commit_stall_ms.value() / 1000 {
+            0 => Ok(()),
+            seconds => Err(format!("no entry has committed for {seconds} s")),
+        }
     } else if view.healing {
         Err("healing: synced data was lost and is still being recovered".into())
     } else if view.leader.is_none() {

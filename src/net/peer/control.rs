@@ -39,7 +39,7 @@ impl ControlQueue {
     }
 
     /// Queues a condition. Each condition also makes a link that is down dial again.
-    pub(in crate::net) fn report(&self, condition: Condition) {
+    pub(in crate::net) fn report(&self, condition: &Condition) {
         let _is_full = self.frames.try_send(condition.to_frame()).is_err();
     }
 

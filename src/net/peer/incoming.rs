@@ -1,12 +1,16 @@
 //! The receiving end of a Raft link. Nothing is sent on it after the welcome.
 
+use std::future::poll_fn;
+use std::io::ErrorKind;
+
 use futures::FutureExt;
 
 use crate::net::connection;
 use crate::net::connection::Frames;
+use crate::net::peer::arrivals::{Counter, Source};
 use crate::net::shared::{Ctx, Lane};
 use crate::types::{DirId, NodeId};
-use crate::wire::frame::FrameError;
+use crate::wire::frame::{Frame, FrameError};
 use crate::wire::peer::PeerMessage;
 
 /// Messages read from one link before yielding to other tasks.
@@ -19,13 +23,14 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
     let taken_away = ctx.lanes.take(Lane::Raft(node, dir));
     let mut superseded = Box::pin(taken_away.recv().fuse());
     let mut since_yield = 0;
+    let mut partial = ctx.lanes.arrivals.counter(Source::Link(node));
     loop {
         let next = futures::select_biased! {
             _ = superseded => {
                 log::debug!("closing the link from node {node}, which reconnected or was removed");
                 return;
             }
-            next = connection::next_on_link(&mut frames).fuse() => next,
+            next = next_frame(&mut frames, &mut partial).fuse() => next,
         };
         let message = match next {
             Ok(frame) => PeerMessage::from_frame(&frame),
@@ -57,6 +62,17 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
             async_std::task::yield_now().await;
         }
     }
+}
+
+/// Waits for the next frame, and meanwhile counts the part of it that has arrived.
+async fn next_frame(frames: &mut Frames, partial: &mut Counter) -> Result<Frame, FrameError> {
+    let frame = poll_fn(|cx| {
+        let polled = connection::poll_next(frames, cx);
+        let bytes = frames.read_buffer().len() as u64;
+        partial.set((polled.is_pending() && bytes > 0).then_some(bytes));
+        polled
+    });
+    frame.await?.ok_or_else(|| FrameError::Io(ErrorKind::UnexpectedEof.into()))
 }
 
 /// Queues a message for the Raft thread. `is_last` matters only to an embedder's `InlineRunner`.

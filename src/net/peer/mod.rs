@@ -1,5 +1,6 @@
 //! The links that carry Raft messages between nodes, and what nodes learn when they connect.
 
+pub(super) mod arrivals;
 pub(super) mod control;
 pub mod discovery;
 pub mod duplicate_nodes;

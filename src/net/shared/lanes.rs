@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use async_std::channel;
 
 use crate::net::output_relay::OutputRelay;
+use crate::net::peer::arrivals::Arrivals;
 use crate::types::{DirId, NodeId};
 
 /// A role that only one connection may hold at a time. The newest one wins.
@@ -25,15 +26,20 @@ pub enum Lane {
 ///
 /// Each worker's poll for reads of its output is such a role too.
 #[derive(Debug, Default)]
-pub struct Lanes(Mutex<BTreeMap<Lane, channel::Sender<()>>>, OutputRelay);
+pub struct Lanes {
+    held: Mutex<BTreeMap<Lane, channel::Sender<()>>>,
+    output_relay: OutputRelay,
+    /// What the receiving lanes have received of their next messages.
+    pub(in crate::net) arrivals: Arrivals,
+}
 
 impl Lanes {
     pub(in crate::net) fn output_relay(&self) -> &OutputRelay {
-        &self.1
+        &self.output_relay
     }
 
     fn held(&self) -> MutexGuard<'_, BTreeMap<Lane, channel::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes over a lane. The returned channel closes when the lane is cancelled or has a new

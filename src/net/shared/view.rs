@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use async_std::channel;
 
+use crate::net::metrics::Number;
 use crate::replica::view::View;
 use crate::tasks;
 use crate::types::{Millis, NodeId, Term};
@@ -16,12 +17,15 @@ pub struct ViewCell {
     view: RwLock<Arc<View>>,
     /// This channel carries no messages. A route change closes and replaces the channel.
     rerouted: Mutex<(channel::Sender<()>, channel::Receiver<()>)>,
+    /// How long the cluster has committed nothing, or 0 unless requests are timing out for it.
+    pub(crate) commit_stall_ms: Number,
 }
 
 impl ViewCell {
     #[must_use]
     pub fn new(view: View) -> Self {
-        Self { view: RwLock::new(Arc::new(view)), rerouted: Mutex::new(channel::bounded(1)) }
+        let rerouted = Mutex::new(channel::bounded(1));
+        Self { view: RwLock::new(Arc::new(view)), rerouted, commit_stall_ms: Number::default() }
     }
 
     #[must_use]

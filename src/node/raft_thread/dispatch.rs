@@ -97,14 +97,15 @@ impl RaftThread {
             self.replica.report_condition();
         }
         if let Some(condition) = self.replica.take_condition() {
-            self.net.report_condition(condition);
             if let Some((files, room)) = self.output_files.as_ref().zip(condition.disk) {
                 files.set_reserve(room.snapshot_bytes.saturating_add(room.reserve_bytes));
             }
+            self.net.report_condition(condition);
         }
         if let Some(Cleanup { up_to, closes_sent_files }) = self.replica.take_cleanup() {
             self.storage.clean(up_to, closes_sent_files);
         }
+        self.shared.view.commit_stall_ms.set(self.replica.commit_stall_ms().unwrap_or(0));
         self.shared.auth.set_clock_error(self.replica.own_clock_error_ms());
     }
 

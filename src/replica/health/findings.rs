@@ -3,6 +3,7 @@
 use crate::collections;
 use crate::jobs::duration::in_words;
 use crate::raft::configuration::Member;
+use crate::raft::quorum::majority;
 use crate::replica::core::Replica;
 use crate::replica::health::SLOW_SYNC_MS;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -12,6 +13,9 @@ use crate::wire::health::{Finding, Health, kinds, unreachable};
 /// A finding about rejected or delayed requests lasts this long after the last one.
 const RECENT_TICKS: u64 = 5_000 / TICK_MS;
 
+/// After this long, a lagging voter that leaves the cluster without a spare is a problem.
+const LAGGING_TICKS_MAX: u64 = 60_000 / TICK_MS;
+
 /// A node's clock is reported if it is off by this much. A stall of either node distorts a reading.
 const CLOCK_ERROR_MS_MIN: u64 = 5_000;
 
@@ -19,9 +23,13 @@ impl<W> Replica<W> {
     /// Returns the cluster's status with its findings. Only a leader knows all of them.
     pub(crate) fn cluster_health(&self) -> Health {
         let mut health = Health::of(self.cluster_status());
+        if self.reported_commit_wait_ms().is_some() {
+            health.findings.retain(|it| it.kind != kinds::NO_LEADER);
+        }
         for member in self.raft.configuration().members() {
             let id = member.id;
             let disk = [self.full_disk(id), self.slow_disk(id)];
+            health.findings.extend(self.stalled_link(id));
             // A node that cannot store a new term responds to no Raft message.
             if disk.iter().flatten().any(|it| it.kind == kinds::DISK_STALLED) {
                 health.findings.retain(|it| it.node != Some(id) || it.kind != kinds::UNREACHABLE);
@@ -35,6 +43,7 @@ impl<W> Replica<W> {
             ];
             health.findings.extend(disk.into_iter().chain(others).flatten());
         }
+        health.findings.extend(self.link_findings());
         if self.leader.is_some() {
             let others =
                 [self.clocks_in_doubt(), self.wrong_time(), self.full_queue(), self.saturation()];
@@ -60,8 +69,16 @@ impl<W> Replica<W> {
         (lag_ticks > self.config.raft.liveness_ticks).then(|| {
             let cause = format!("Node {id} is {} behind the leader.", roughly(lag_ticks * TICK_MS));
             let remedy = "If it does not catch up, check its disk and its network.";
-            Finding::warning(kinds::LAGGING, Some(id), cause, remedy)
+            let is_problem = self.has_lagged_without_spare(id);
+            Finding { is_problem, ..Finding::warning(kinds::LAGGING, Some(id), cause, remedy) }
         })
+    }
+
+    /// Returns whether a running voter has lagged for long, and no other voter may fail.
+    fn has_lagged_without_spare(&self, id: NodeId) -> bool {
+        let since = self.health.lagging_since.get(&id);
+        since.is_some_and(|at| self.now.0 - at.0 >= LAGGING_TICKS_MAX)
+            && self.voters_in_sync().count() <= majority(self.raft.configuration().voters.len())
     }
 
     fn full_disk(&self, id: NodeId) -> Option<Finding> {
@@ -182,11 +199,14 @@ impl<W> Replica<W> {
     }
 
     fn saturation(&self) -> Option<Finding> {
-        self.is_recent(self.backlog.saturated_at).then(|| {
-            let cause = "The links or disks of the nodes are saturated, so submits and large \
-                         outputs wait.";
-            let remedy = "Send less data, or add bandwidth.";
-            Finding::warning(kinds::SATURATED, None, cause.into(), remedy)
+        let (at, voter) = self.backlog.saturation?;
+        self.is_recent(Some(at)).then(|| {
+            let why = match voter {
+                Some(id) => format!("Node {id} needs the bandwidth to catch up"),
+                None => "The links or disks of the nodes are saturated".into(),
+            };
+            let cause = format!("{why}, so submits and large outputs wait.");
+            Finding::warning(kinds::SATURATED, voter, cause, "Send less data, or add bandwidth.")
         })
     }
 }

@@ -2,6 +2,7 @@
 //! findings that have changed, and hands over leadership if its own disk holds the cluster back.
 
 mod findings;
+mod links;
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,10 @@ pub(super) use findings::roughly;
 
 use crate::replica::capacity::disk::Usage;
 use crate::replica::core::Replica;
-use crate::types::{DirId, NodeId, TICK_MS, Ticks};
+use crate::replica::health::links::LinkHealth;
+use crate::types::{DirId, NodeId, TICK_MS, Term, Ticks};
 use crate::wire::health::{Finding, kinds};
-use crate::wire::peer::condition::{Condition, DiskRoom};
+use crate::wire::peer::condition::{Condition, DiskRoom, Handover};
 
 const CHECK_TICKS: u64 = 1_000 / TICK_MS;
 
@@ -27,7 +29,7 @@ const FASTER_FACTOR: u64 = 4;
 /// The pause between two attempts to hand over, each of which rejects writes for a moment.
 const HAND_OVER_TICKS: u64 = 5_000 / TICK_MS;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Report {
     pub(super) condition: Condition,
     received_at: Ticks,
@@ -44,6 +46,11 @@ pub(super) struct HealthState {
     outgoing: Option<Condition>,
     /// The findings of the last check, and whether each was logged.
     known: BTreeMap<(String, Option<NodeId>), bool>,
+    links: LinkHealth,
+    /// What this node knew when it last stopped leading, and when that was.
+    handover: Option<(Handover, Ticks)>,
+    /// When this leader first saw each responsive voter lag, among those that still do.
+    lagging_since: BTreeMap<NodeId, Ticks>,
 }
 
 impl HealthState {
@@ -62,8 +69,26 @@ impl<W> Replica<W> {
         if self.votes(from) {
             self.clock.read(from, condition.wall_ms, self.now);
         }
+        self.receive_links(from, &condition);
+        let was_unheard = self.votes(from) && self.is_unheard(from);
         let report = Report { condition, received_at: self.now, usage: self.disk_usage() };
         self.health.reports.insert(from, report);
+        if was_unheard {
+            // Until the leader knows of this link, it lets no other node stop.
+            self.report_condition();
+        }
+    }
+
+    /// Tells the other nodes at once that this node has stopped leading.
+    pub(super) fn report_handover(&mut self, handover: Handover) {
+        self.health.handover = Some((handover, self.now));
+        self.report_condition();
+    }
+
+    /// Returns what the leader of a term reported when that term ended.
+    pub(super) fn handover_of(&self, term: Term) -> Option<&Handover> {
+        let reported = self.health.reports.values().flat_map(|it| &it.condition.handover);
+        self.health.handover.iter().map(|(own, _)| own).chain(reported).find(|it| it.term == term)
     }
 
     /// Returns a report that the caller must send to all members.
@@ -78,7 +103,11 @@ impl<W> Replica<W> {
 
     fn own_condition(&self) -> Condition {
         let is_reclaiming = self.is_reclaiming();
+        let handover = self.health.handover.as_ref();
+        let handover = handover.filter(|(_, at)| self.now.0 - at.0 <= REPORT_TICKS_MAX);
         Condition {
+            links: Some(self.own_links()),
+            handover: handover.map(|(handover, _)| handover.clone()),
             wall_ms: self.wall,
             sync_ms: self.raft.sync_ticks() * TICK_MS,
             writing_ms: self.raft.writing_ticks() * TICK_MS,
@@ -90,13 +119,14 @@ impl<W> Replica<W> {
     fn condition_of(&self, id: NodeId) -> Option<Condition> {
         match id == self.raft.id() {
             true => Some(self.own_condition()),
-            false => self.health.report_of(id, self.now).map(|report| report.condition),
+            false => self.health.report_of(id, self.now).map(|report| report.condition.clone()),
         }
     }
 
     /// Runs the periodic check. A change of the disk's state is reported at once.
     pub(super) fn check_health(&mut self) {
         self.watch_disk();
+        self.watch_progress();
         let room = self.disk_room();
         let levels =
             room.map_or((false, false), |it| (it.is_short(), self.capacity.disk.is_full(&it)));
@@ -108,12 +138,25 @@ impl<W> Replica<W> {
             self.health.checked_at = Some(self.now);
             let now = self.now;
             self.health.reports.retain(|_, it| now.0 - it.received_at.0 <= REPORT_TICKS_MAX);
+            self.watch_links();
+            self.watch_lags();
             self.confirm_clock();
             self.release_entries();
             self.request_cleanup();
             self.relieve_paused_followers();
             self.log_findings();
             self.hand_over_if_unfit();
+        }
+    }
+
+    fn watch_lags(&mut self) {
+        let former = std::mem::take(&mut self.health.lagging_since);
+        let ticks_max = self.config.raft.liveness_ticks;
+        for id in self.raft.configuration().voters.iter().map(|voter| voter.id) {
+            let is_alive = self.raft.silence_of(id).is_some_and(|ticks| ticks <= ticks_max);
+            if is_alive && self.raft.lag_ticks(id) > ticks_max {
+                self.health.lagging_since.insert(id, former.get(&id).copied().unwrap_or(self.now));
+            }
         }
     }
 

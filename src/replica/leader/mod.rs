@@ -7,6 +7,7 @@ pub(super) mod deadlines;
 pub(super) mod leases;
 pub(super) mod refill;
 mod tasks;
+mod throttle;
 pub mod worker_liveness;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use crate::queue::scheduler::Proposed;
 use crate::replica::leader::clock_steps::ClockSteps;
 use crate::replica::leader::leases::PendingLeases;
 use crate::replica::leader::refill::Refills;
+use crate::replica::leader::throttle::Throttle;
 use crate::replica::leader::worker_liveness::Liveness;
 use crate::replica::membership::changes::MemberChecks;
 use crate::replica::membership::level::LevelRise;
@@ -53,6 +55,9 @@ pub(super) struct LeaderState {
     pub(super) handed_over_at: Option<Ticks>,
     pub(super) level_rise: LevelRise,
     pub(super) member_checks: MemberChecks,
+    pub(super) throttle: Throttle,
+    /// The term of the previous leader, until its [`Liveness::silent_workers`] have arrived.
+    awaited_handover: Option<Term>,
 }
 
 /// The assignments that are proposed and not yet applied.

@@ -15,6 +15,7 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{
     ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, Index, Millis, NodeId, TICK_MS, Ticks, WorkerId,
 };
+use crate::wire::peer::condition::Handover;
 
 /// Maximum assignments per entry, which keeps turns short. The rest wait for the next turn.
 const ASSIGNMENTS_MAX: usize = 256;
@@ -51,12 +52,14 @@ impl<W> Replica<W> {
         let term = self.raft.term();
         if self.raft.role() != Role::Leader {
             self.cluster.has_seen_leader |= self.raft.leader().is_some();
-            if self.leader.is_some() {
-                self.leader = None;
+            if let Some(leader) = self.leader.take() {
                 self.proposal_cache.clear();
+                let silent_ms = leader.liveness.silent_workers(self.lease_clock());
+                self.report_handover(Handover { term: leader.term, silent_ms });
             }
         } else if self.leader.as_ref().is_none_or(|leader| leader.term != term) {
-            self.leader = Some(LeaderState { term, ..LeaderState::default() });
+            let awaited_handover = self.raft.previous_leader_term();
+            self.leader = Some(LeaderState { term, awaited_handover, ..LeaderState::default() });
             self.deadlines.begin_term(self.now);
             self.clock.observe(self.machine.now(), self.now);
             if let Err(error) = self.name_cluster() {
@@ -81,6 +84,7 @@ impl<W> Replica<W> {
             leader.liveness.fresh_window(&self.machine, Ticks(lease_now.0.saturating_add(grace)));
             self.cluster.has_seen_leader = true;
         }
+        self.take_handover(lease_now);
         self.complete_configuration();
         self.raise_level();
         self.check_members();
@@ -91,6 +95,17 @@ impl<W> Replica<W> {
         self.make_room();
         self.pause_full_followers();
         self.move_clock();
+    }
+
+    /// Lets the leases of silent workers continue where the previous leader left them. Otherwise,
+    /// frequent elections would keep a dead worker alive.
+    fn take_handover(&mut self, lease_now: Ticks) {
+        let term = self.leader.as_ref().and_then(|leader| leader.awaited_handover);
+        let handover = term.and_then(|term| self.handover_of(term)).cloned();
+        if let Some((leader, handover)) = self.leader.as_mut().zip(handover) {
+            leader.awaited_handover = None;
+            leader.liveness.continue_silence(&handover.silent_ms, lease_now);
+        }
     }
 
     /// Assigns pending jobs to workers. The state machine validates each assignment again.

@@ -7,7 +7,7 @@ use std::ops::Range;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Incarnation, Ticks, WorkerId};
+use crate::types::{Incarnation, TICK_MS, Ticks, WorkerId};
 
 /// A worker is lost after 3 s without a heartbeat.
 pub const LOST_TICKS: u64 = 300;
@@ -24,6 +24,12 @@ const ON_SCHEDULE_TICKS: Range<u64> = 80..DOUBTED_TICKS - 20;
 /// in its sockets (etcd issue 15247).
 pub const STOOD_STILL_TICKS: u64 = 50;
 
+/// Limits what a leader tells its successor, so that the report fits into one packet.
+const HANDOVER_BYTES_MAX: usize = 800;
+
+/// What a worker takes in that report in addition to its name.
+const HANDOVER_ITEM_BYTES: usize = 16;
+
 #[derive(Debug)]
 struct WorkerLease {
     incarnation: Incarnation,
@@ -32,10 +38,18 @@ struct WorkerLease {
     at: Ticks,
     /// Set if the worker has contacted this leader, and so may be assigned jobs.
     spoke: bool,
+    /// Set while the lease rests only on this leader's election.
+    is_presumed: bool,
     draining: bool,
     /// Set if a `WorkerLost` entry was proposed for this worker. If this node remains the leader,
     /// that entry will commit and end this incarnation. Later heartbeats cannot prevent that.
     judged: bool,
+}
+
+impl WorkerLease {
+    fn new(incarnation: Incarnation, at: Ticks) -> Self {
+        Self { incarnation, at, spoke: false, is_presumed: false, draining: false, judged: false }
+    }
 }
 
 /// The leases of all workers. The size limit of the worker registry also bounds the number of
@@ -57,17 +71,48 @@ impl Liveness {
             if worker.state != WorkerState::Live {
                 continue;
             }
-            let heard = self.heard.entry(worker.id.clone()).or_insert(WorkerLease {
-                incarnation: worker.incarnation,
-                at: now,
-                spoke: false,
-                draining: false,
-                judged: false,
-            });
+            let presumed =
+                WorkerLease { is_presumed: true, ..WorkerLease::new(worker.incarnation, now) };
+            let heard = self.heard.entry(worker.id.clone()).or_insert(presumed);
             heard.at = match is_planted(Bug::LostWithoutGrace) {
                 true => Ticks(now.0.saturating_sub(LOST_TICKS)),
                 false => Ticks(now.0.max(heard.at.0)),
             };
+        }
+    }
+
+    /// Returns the workers that seem to have failed, and for how many milliseconds no leader has
+    /// acknowledged each. Call this method when the term ends.
+    pub(super) fn silent_workers(&self, now: Ticks) -> Vec<(WorkerId, Incarnation, u64)> {
+        let mut bytes = 0;
+        let mut silent = Vec::new();
+        for (id, lease) in &self.heard {
+            let ticks = now.0.saturating_sub(lease.at.0);
+            if lease.is_presumed || ticks >= DOUBTED_TICKS {
+                bytes += id.as_str().len() + HANDOVER_ITEM_BYTES;
+                if bytes > HANDOVER_BYTES_MAX {
+                    break;
+                }
+                silent.push((id.clone(), lease.incarnation, ticks * TICK_MS));
+            }
+        }
+        silent
+    }
+
+    /// Shortens the leases of the previous leader's [`Self::silent_workers`], unless they have
+    /// contacted this leader. The silence counts back from `now`, and not from the election, because
+    /// a partitioned leader measures it after its successor has started.
+    pub(super) fn continue_silence(
+        &mut self,
+        silent_ms: &[(WorkerId, Incarnation, u64)],
+        now: Ticks,
+    ) {
+        for (id, incarnation, ms) in silent_ms {
+            let is_silent =
+                |it: &&mut WorkerLease| it.is_presumed && it.incarnation == *incarnation;
+            if let Some(lease) = self.heard.get_mut(id).filter(is_silent) {
+                lease.at = lease.at.min(Ticks(now.0.saturating_sub(ms / TICK_MS)));
+            }
         }
     }
 
@@ -82,12 +127,12 @@ impl Liveness {
         match self.heard.get_mut(worker) {
             Some(heard) if heard.incarnation == incarnation => {
                 heard.at = now;
-                heard.spoke = true;
+                (heard.spoke, heard.is_presumed) = (true, false);
                 heard.draining = draining;
             }
             Some(_) | None => {
                 let heard =
-                    WorkerLease { incarnation, at: now, spoke: true, draining, judged: false };
+                    WorkerLease { spoke: true, draining, ..WorkerLease::new(incarnation, now) };
                 self.heard.insert(worker.clone(), heard);
             }
         }
@@ -161,9 +206,7 @@ impl Liveness {
         }
         // These workers are registered but have not contacted this leader. Their leases start now.
         for (id, incarnation) in unknown {
-            let heard =
-                WorkerLease { incarnation, at: now, spoke: false, draining: false, judged: false };
-            self.heard.insert(id, heard);
+            self.heard.insert(id, WorkerLease::new(incarnation, now));
         }
         if self.heard.len() > live {
             // Drop the workers that are no longer live in the registry.
@@ -213,6 +256,38 @@ impl Liveness {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn presumed(worker: &WorkerId, elected_at: u64) -> Liveness {
+        let lease = WorkerLease::new(Incarnation(7), Ticks(elected_at));
+        Liveness { heard: [(worker.clone(), WorkerLease { is_presumed: true, ..lease })].into() }
+    }
+
+    #[test]
+    fn silence_adds_up_over_terms() {
+        let worker = WorkerId::new("w").unwrap();
+        let silent = presumed(&worker, 1000).silent_workers(Ticks(1100));
+        let mut next = presumed(&worker, 5000);
+        next.continue_silence(&silent, Ticks(5000));
+        assert_eq!(next.silent_workers(Ticks(5120)), [(worker, Incarnation(7), 2200)]);
+    }
+
+    #[test]
+    fn late_handover_does_not_count_the_overlap_twice() {
+        let worker = WorkerId::new("w").unwrap();
+        let mut next = presumed(&worker, 1115);
+        next.continue_silence(&[(worker.clone(), Incarnation(7), 1550)], Ticks(1200));
+        assert_eq!(next.silent_workers(Ticks(1200)), [(worker, Incarnation(7), 1550)]);
+    }
+
+    #[test]
+    fn handover_spares_a_worker_that_has_contacted_this_leader() {
+        let worker = WorkerId::new("w").unwrap();
+        let mut next = presumed(&worker, 1000);
+        next.hear(&worker, Incarnation(7), false, Ticks(1010));
+        next.distrust(&worker);
+        next.continue_silence(&[(worker, Incarnation(7), 2900)], Ticks(1020));
+        assert_eq!(next.silent_workers(Ticks(1100)), []);
+    }
 
     #[test]
     fn worker_that_missed_a_heartbeat_is_given_nothing_until_the_next() {

@@ -13,6 +13,7 @@ use crate::replica::membership::planning::{Health, decide};
 use crate::replica::membership::routes::NodeAddresses;
 use crate::replica::waiters::Waits;
 use crate::types::{Index, Level, NodeId, Ticks};
+use crate::wire::health::largest_linked_set;
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{Refusal, Reply};
 
@@ -122,16 +123,23 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Returns the voters that are responsive and caught up, including this node. Only a leader
-    /// knows this.
+    /// Returns the most voters that are responsive, caught up, and able to reach each other,
+    /// including this node. Only a leader knows this.
     pub fn voters_in_sync(&self) -> impl Iterator<Item = NodeId> {
+        let voters = self.current_voters();
+        largest_linked_set(&voters, &self.broken_links(&voters)).into_iter()
+    }
+
+    /// On a leader, returns the voters that are responsive and caught up, including this node.
+    pub(in crate::replica) fn current_voters(&self) -> Vec<NodeId> {
         let least = Index(self.raft.commit_index().0.saturating_sub(LAG_MAX));
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
-        voters.filter(move |id| {
+        let is_current = |id: &NodeId| {
             self.raft.is_responsive(*id)
                 && self.keeps_up(*id)
                 && (*id == self.raft.id() || self.cluster.has_applied(*id, least))
-        })
+        };
+        voters.filter(is_current).collect()
     }
 
     /// On a leader, returns whether a member is alive and stores entries within 3 s.

@@ -75,7 +75,7 @@ impl<W> Replica<W> {
         members.filter(|id| *id != self.config.raft.id)
     }
 
-    pub(super) fn announced(&self, id: NodeId) -> Level {
+    pub(in crate::replica) fn announced(&self, id: NodeId) -> Level {
         self.cluster.peers.get(&id).map_or(Level::FIRST, |facts| facts.level_max)
     }
 

@@ -19,6 +19,11 @@ pub(crate) mod kinds {
 
     #[cfg(feature = "server")]
     mod measured {
+        pub(crate) const COMMITS_STALLED: &str = "commits_stalled";
+        pub(crate) const LEADER_RESIGNED: &str = "leader_resigned";
+        pub(crate) const FREQUENT_ELECTIONS: &str = "frequent_elections";
+        pub(crate) const LINK_DOWN: &str = "link_down";
+        pub(crate) const LINK_STALLED: &str = "link_stalled";
         pub(crate) const LAGGING: &str = "lagging";
         pub(crate) const DISK_FULL: &str = "disk_full";
         pub(crate) const DISK_LOW: &str = "disk_low";
@@ -39,6 +44,9 @@ pub struct Finding {
     /// The node that it concerns, unless it concerns the whole cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
+    /// The nodes that `node` cannot reach, if it concerns links.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) peers: Vec<NodeId>,
     /// Set if work or fault tolerance is impaired. Otherwise the finding is a warning.
     pub is_problem: bool,
     /// What is wrong and what follows from it, in sentences.
@@ -48,7 +56,8 @@ pub struct Finding {
 
 impl Finding {
     pub(crate) fn problem(kind: &str, node: Option<NodeId>, cause: String, remedy: &str) -> Self {
-        Self { kind: kind.into(), node, is_problem: true, cause, remedy: remedy.into() }
+        let (kind, remedy) = (kind.into(), remedy.into());
+        Self { kind, node, peers: Vec::new(), is_problem: true, cause, remedy }
     }
 
     pub(crate) fn warning(kind: &str, node: Option<NodeId>, cause: String, remedy: &str) -> Self {

@@ -4,6 +4,8 @@
 //! log all show that list.
 
 pub(super) mod finding;
+#[cfg(feature = "server")]
+mod links;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,8 @@ use crate::wire::message::{ClusterStatus, NodeStatus, Reply, Request};
 use crate::wire::{named, reads};
 
 pub(crate) use finding::{Finding, kinds};
+#[cfg(feature = "server")]
+pub(crate) use links::largest_linked_set;
 
 /// A cluster's status and findings, as one node sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::Millis;
+use crate::msgpack::unpack::list;
+use crate::types::{Incarnation, Index, Millis, NodeId, Term, WorkerId};
 use crate::wire::error::{WireError, check_header};
 use crate::wire::frame::Frame;
 use crate::wire::{kind, named};
 
-/// The state of a node's clock, disk and memory.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The state of a node's clock, disk, memory and links.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Condition {
     pub(crate) wall_ms: Millis,
     /// How long its recent writes took.
@@ -18,6 +19,43 @@ pub(crate) struct Condition {
     pub(crate) is_short_of_memory: bool,
     /// `None` if the system does not report the free space.
     pub(crate) disk: Option<DiskRoom>,
+    /// Nodes up to 0.3.0 omit this and the next field.
+    pub(crate) links: Option<Links>,
+    /// Present for a few seconds after the node has stopped leading.
+    pub(crate) handover: Option<Handover>,
+}
+
+/// What reaches a node, and what it knows of the cluster's progress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Links {
+    /// The voters whose reports have not arrived for 3 s.
+    pub(crate) unheard: Vec<NodeId>,
+    pub(crate) last_index: Index,
+    /// How much of an incomplete message has arrived, for each node that is sending one.
+    pub(crate) partial_bytes: Vec<(NodeId, u64)>,
+    /// How much of a snapshot has arrived, while the node waits for more of it.
+    pub(crate) snapshot_bytes: Option<u64>,
+    /// How long entries have waited since the last commit. Only a leader sends it.
+    pub(crate) commit_wait_ms: Option<u64>,
+    /// The latest resignation of any node, within the last minute.
+    pub(crate) resignation: Option<Resignation>,
+}
+
+/// A leader stepped down, because its entries did not reach a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Resignation {
+    pub(crate) node: NodeId,
+    pub(crate) term: Term,
+    pub(crate) age_ms: u64,
+}
+
+/// The workers that had fallen silent when a leader's term ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    pub(crate) term: Term,
+    /// Each worker, with the time for which no leader has acknowledged it.
+    #[serde(deserialize_with = "list")]
+    pub(crate) silent_ms: Vec<(WorkerId, Incarnation, u64)>,
 }
 
 /// How much a node can still write. `replica/capacity/disk.rs` interprets the fields.
@@ -35,8 +73,8 @@ pub(crate) struct DiskRoom {
 }
 
 impl Condition {
-    pub(crate) fn to_frame(self) -> Frame {
-        Frame::new(kind::CONDITION, 0, named::encode(&self))
+    pub(crate) fn to_frame(&self) -> Frame {
+        Frame::new(kind::CONDITION, 0, named::encode(self))
     }
 
     pub(crate) fn from_frame(frame: &Frame) -> Result<Self, WireError> {
@@ -52,7 +90,22 @@ mod tests {
     #[test]
     fn condition_survives_the_wire_and_no_truncated_one_is_accepted() {
         let disk = Some(DiskRoom { free_bytes: u64::MAX, ..DiskRoom::default() });
-        let condition = Condition { wall_ms: Millis(7), sync_ms: 9, disk, ..Condition::default() };
+        let links = Some(Links {
+            unheard: vec![NodeId(2), NodeId(3)],
+            partial_bytes: vec![(NodeId(1), 1400)],
+            resignation: Some(Resignation { node: NodeId(2), term: Term(4), age_ms: 10 }),
+            ..Links::default()
+        });
+        let silent_ms = vec![(WorkerId::new("w").unwrap(), Incarnation(5), 2000); 100];
+        let handover = Some(Handover { term: Term(4), silent_ms });
+        let condition = Condition {
+            wall_ms: Millis(7),
+            sync_ms: 9,
+            disk,
+            links,
+            handover,
+            ..Default::default()
+        };
         let frame = condition.to_frame();
         assert_eq!(Condition::from_frame(&frame), Ok(condition));
         for length in 1..frame.body.len() {

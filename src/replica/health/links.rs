@@ -1,0 +1,217 @@
+//! Tracks whether the cluster makes progress, and which links are to blame if it does not.
+
+use std::collections::VecDeque;
+
+use crate::raft::Intake;
+use crate::replica::core::Replica;
+use crate::replica::health::roughly;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{Index, Level, NodeId, TICK_MS, Term, Ticks};
+use crate::wire::health::{Finding, kinds};
+use crate::wire::peer::condition::{Condition, Links, Resignation};
+
+/// Commits count as stalled once requests run into their deadline.
+const COMMIT_WAIT_MS_MAX: u64 = 5_000;
+
+/// A broken link is reported after this long, because a node that has restarted is dialled again
+/// only within a second.
+const BROKEN_TICKS_MIN: u64 = 3_000 / TICK_MS;
+
+/// A leader's report shows for this long that the cluster has a leader.
+const LEADER_REPORT_TICKS_MAX: u64 = 1_500 / TICK_MS;
+
+/// A resignation is a problem until its successors could have resigned too, and then a warning.
+const RESIGNATION_PROBLEM_TICKS: u64 = 15_000 / TICK_MS;
+
+/// How long resignations and elections are remembered.
+const MEMORY_TICKS: u64 = 60_000 / TICK_MS;
+
+/// This many new leaders within [`MEMORY_TICKS`] are reported.
+const ELECTIONS_MIN: usize = 10;
+
+const CHECK_MTU: &str = "Small messages pass, so check the MTU, and any VPN, proxy or firewall \
+                         between the nodes.";
+
+#[derive(Debug, Default)]
+pub(super) struct LinkHealth {
+    /// The commit index, and since when later entries have waited.
+    uncommitted: Option<(Index, Ticks)>,
+    /// The latest resignation that this node knows of, and when it learned of it.
+    resignation: Option<(Resignation, Ticks)>,
+    /// Since when this leader has known of a broken link.
+    broken_since: Option<Ticks>,
+    /// The latest terms that had a leader, and when this node learned of each.
+    elections: VecDeque<(Term, Ticks)>,
+}
+
+impl<W> Replica<W> {
+    /// Steps down if entries no longer reach a majority (`raft/progress.rs`).
+    pub(in crate::replica) fn resign_if_stalled(&mut self) {
+        if self.raft.resign_if_stalled() {
+            let resignation =
+                Resignation { node: self.raft.id(), term: self.raft.term(), age_ms: 0 };
+            self.health.links.resignation = Some((resignation, self.now));
+        }
+    }
+
+    pub(super) fn watch_progress(&mut self) {
+        let (raft, links) = (&self.raft, &mut self.health.links);
+        let commit_index = raft.commit_index();
+        let waiting = links.uncommitted.filter(|(index, _)| *index == commit_index);
+        links.uncommitted =
+            (commit_index < raft.last_index()).then(|| waiting.unwrap_or((commit_index, self.now)));
+        if raft.leader().is_some() && links.elections.back().is_none_or(|it| it.0 != raft.term()) {
+            links.elections.push_back((raft.term(), self.now));
+            if links.elections.len() > ELECTIONS_MIN {
+                links.elections.pop_front();
+            }
+        }
+    }
+
+    /// Notes since when a link has been broken. This is part of the periodic check.
+    pub(super) fn watch_links(&mut self) {
+        let since = self.health.links.broken_since.unwrap_or(self.now);
+        let is_broken = !self.broken_links(&self.current_voters()).is_empty();
+        self.health.links.broken_since = is_broken.then_some(since);
+    }
+
+    /// Returns what this node reports about its links. The caller of [`Self::take_condition`] adds
+    /// the bytes that are arriving.
+    pub(super) fn own_links(&self) -> Links {
+        let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
+        Links {
+            unheard: voters.filter(|id| self.is_unheard(*id)).collect(),
+            last_index: self.raft.last_index(),
+            commit_wait_ms: self.own_commit_wait_ms(),
+            resignation: self.resignation(),
+            ..Links::default()
+        }
+    }
+
+    /// Returns whether a node's reports have stopped arriving. Nodes before level 8 send none.
+    pub(super) fn is_unheard(&self, id: NodeId) -> bool {
+        let report = self.health.report_of(id, self.now);
+        let silence = report.map_or(u64::MAX, |it| self.now.0 - it.received_at.0);
+        id != self.raft.id()
+            && silence > self.config.raft.liveness_ticks
+            && self.raft.configuration().level.max(self.announced(id)) >= Level::RESILIENCE
+    }
+
+    pub(super) fn receive_links(&mut self, from: NodeId, condition: &Condition) {
+        let Some(links) = &condition.links else { return };
+        let partial = links.partial_bytes.iter().find(|(sender, _)| *sender == self.raft.id());
+        let intake = Intake {
+            last_index: links.last_index,
+            partial_bytes: partial.map_or(0, |(_, bytes)| *bytes),
+            snapshot_bytes: links.snapshot_bytes,
+            is_writing: condition.writing_ms > 0,
+        };
+        self.raft.record_intake(from, intake);
+        // Every node passes a resignation on, because the next leader may not hear that node.
+        let known = self.health.links.resignation.map(|(known, _)| known.term);
+        if let Some(resignation) = links.resignation.filter(|it| Some(it.term) > known) {
+            self.health.links.resignation = Some((resignation, self.now));
+        }
+    }
+
+    fn resignation(&self) -> Option<Resignation> {
+        let (resignation, learned_at) = self.health.links.resignation?;
+        let age_ms = resignation.age_ms.saturating_add((self.now.0 - learned_at.0) * TICK_MS);
+        (age_ms < MEMORY_TICKS * TICK_MS).then_some(Resignation { age_ms, ..resignation })
+    }
+
+    /// On a leader, returns how long entries have waited since the last commit, in any term.
+    fn own_commit_wait_ms(&self) -> Option<u64> {
+        let since = self.health.links.uncommitted.map_or(self.now, |(_, since)| since);
+        self.leader.as_ref().map(|_| (self.now.0 - since.0) * TICK_MS)
+    }
+
+    /// Returns [`Links::commit_wait_ms`] of a node that has just reported as the leader. A follower
+    /// on a full link can miss heartbeats, although the cluster has a leader.
+    pub(super) fn reported_commit_wait_ms(&self) -> Option<u64> {
+        let reports = self.health.reports.values();
+        let recent = reports.filter(|it| self.now.0 - it.received_at.0 <= LEADER_REPORT_TICKS_MAX);
+        recent.filter_map(|it| it.condition.links.as_ref()?.commit_wait_ms).min()
+    }
+
+    /// Returns how long the cluster has committed nothing, if requests are timing out for it.
+    pub(crate) fn commit_stall_ms(&self) -> Option<u64> {
+        let wait_ms = self.own_commit_wait_ms().or_else(|| self.reported_commit_wait_ms());
+        wait_ms.filter(|ms| *ms >= COMMIT_WAIT_MS_MAX)
+    }
+
+    /// On a leader, returns each direction in which two of these followers have no link. The
+    /// leader's own links are known from their responses.
+    pub(in crate::replica) fn broken_links(&self, voters: &[NodeId]) -> Vec<(NodeId, NodeId)> {
+        let is_follower = |id: &&NodeId| **id != self.raft.id() && voters.contains(id);
+        let mut broken = Vec::new();
+        for to in voters.iter().filter(is_follower).filter(|_| !is_planted(Bug::LinksAssumed)) {
+            let report = self.health.report_of(*to, self.now);
+            let links = report.and_then(|it| it.condition.links.as_ref());
+            let unheard = links.into_iter().flat_map(|it| &it.unheard).filter(is_follower);
+            broken.extend(unheard.map(|from| (*from, *to)));
+        }
+        broken
+    }
+
+    /// Returns the findings about progress and links.
+    pub(super) fn link_findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if !is_planted(Bug::StallUnreported) {
+            findings.extend([self.commit_stall(), self.recent_resignation()].into_iter().flatten());
+        }
+        findings.extend(self.frequent_elections());
+        if self.health.links.broken_since.is_some_and(|at| self.now.0 - at.0 >= BROKEN_TICKS_MIN) {
+            let voters = self.current_voters();
+            let broken = self.broken_links(&voters);
+            findings.extend(voters.iter().filter_map(|from| links_down(*from, &broken)));
+        }
+        findings
+    }
+
+    fn commit_stall(&self) -> Option<Finding> {
+        let stall = roughly(self.commit_stall_ms()?);
+        let cause =
+            format!("No entry has committed for {stall}, so no job is accepted or started.");
+        let remedy =
+            "The leader and a majority must store each entry: check their links and disks.";
+        Some(Finding::problem(kinds::COMMITS_STALLED, None, cause, remedy))
+    }
+
+    fn recent_resignation(&self) -> Option<Finding> {
+        let Resignation { node, age_ms, .. } = self.resignation()?;
+        let cause =
+            format!("Node {node} stepped down, because its entries did not reach a majority.");
+        let finding = Finding::problem(kinds::LEADER_RESIGNED, None, cause, CHECK_MTU);
+        Some(Finding { is_problem: age_ms < RESIGNATION_PROBLEM_TICKS * TICK_MS, ..finding })
+    }
+
+    pub(super) fn stalled_link(&self, id: NodeId) -> Option<Finding> {
+        self.raft.is_stalled(id).then(|| {
+            let cause = format!("The entries of node {} do not reach node {id}.", self.raft.id());
+            Finding::problem(kinds::LINK_STALLED, Some(id), cause, CHECK_MTU)
+        })
+    }
+
+    fn frequent_elections(&self) -> Option<Finding> {
+        let elections = self.health.links.elections.iter();
+        let count = elections.filter(|(_, at)| self.now.0 - at.0 < MEMORY_TICKS).count();
+        (count >= ELECTIONS_MIN).then(|| {
+            let cause = format!("There were {count} or more elections in the last minute.");
+            let remedy =
+                "Check whether the nodes are short of CPU time, or their links lose packets.";
+            Finding::warning(kinds::FREQUENT_ELECTIONS, None, cause, remedy)
+        })
+    }
+}
+
+fn links_down(from: NodeId, broken: &[(NodeId, NodeId)]) -> Option<Finding> {
+    let peers: Vec<NodeId> = broken.iter().filter(|it| it.0 == from).map(|it| it.1).collect();
+    peers.first()?;
+    let cause = format!(
+        "Node {from} cannot reach node {}, so they cannot elect a leader together.",
+        NodeId::list(peers.iter().copied())
+    );
+    let remedy = "Check the firewalls and routes between them.";
+    Some(Finding { peers, ..Finding::problem(kinds::LINK_DOWN, Some(from), cause, remedy) })
+}
