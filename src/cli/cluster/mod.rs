@@ -28,7 +28,7 @@ use crate::format::json::ClusterShape;
 use crate::format::number::Number;
 use crate::format::values;
 use crate::transport::tls::Connector;
-use crate::types::{Level, NodeId};
+use crate::types::{Level, NodeId, Term};
 use crate::wire::health::{Health, kinds};
 use crate::wire::message::{ClusterStatus, NodeStatus};
 
@@ -40,6 +40,12 @@ const READY_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Minimum timeout for a readiness check, even if the deadline has passed.
 const READY_TIME_MIN: Duration = Duration::from_millis(500);
+
+/// A leader abandons a transfer after an election timeout, which a busy node can miss. `transfer`
+/// therefore asks again after this long.
+const TRANSFER_TIME: Duration = Duration::from_secs(1);
+
+const TRANSFERS_MAX: u32 = 4;
 
 /// The table shows this many hex digits of a digest. `--json` prints the whole digest.
 const DIGEST_SHOWN: usize = 12;
@@ -354,6 +360,7 @@ struct TransferShape {
 }
 
 fn transfer(args: &TransferArgs, session: &Session, out: &mut Out) -> Outcome {
+    let term = session.status()?.term;
     let to = session.transfer(args.to.map(NodeId)).map_err(|failure| match args.to {
         Some(to) if failure.exit == Exit::Failure => failure.hint(format!(
             "Check that node {to} is alive and not already the leader: {} cluster status",
@@ -361,13 +368,39 @@ fn transfer(args: &TransferArgs, session: &Session, out: &mut Out) -> Outcome {
         )),
         Some(_) | None => failure,
     })?;
+    await_leader(to, term, session)?;
     if session.json() {
         out.json(&TransferShape { to: Number(to.0) })?;
     } else {
-        narrate(&format!("raftq: node {to} is about to become the leader"));
+        narrate(&format!("raftq: node {to} has become the leader"));
         out.line(&to.to_string())?;
     }
     out.flush().map(|()| Exit::Ok)
+}
+
+/// Waits for the first leader after `term`, and fails unless it is the expected one.
+fn await_leader(expected: NodeId, term: Term, session: &Session) -> Result<(), Failure> {
+    let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
+    let (mut tries, mut deadline) = (1, Deadline::after(Some(TRANSFER_TIME)));
+    loop {
+        let status = session.status()?;
+        let leader = status.leader.filter(|_| status.from_leader);
+        if leader == Some(expected) {
+            return Ok(());
+        }
+        if leader.is_some() && status.term > term || deadline.has_passed() && tries == TRANSFERS_MAX
+        {
+            let text = format!("node {expected} has not become the leader");
+            let hint = format!("It may be behind or cut off: {} cluster status", session.program());
+            return Err(Failure::new(Exit::Failure, text).hint(hint));
+        }
+        if deadline.has_passed() {
+            // The next status shows the outcome, also if the last try is still in progress.
+            let _is_rejected = session.transfer(Some(expected)).is_err();
+            (tries, deadline) = (tries + 1, Deadline::after(Some(TRANSFER_TIME)));
+        }
+        std::thread::sleep(deadline.left_at_most(interval.next_pause()));
+    }
 }
 
 #[derive(Serialize)]
