@@ -68,6 +68,8 @@ pub(super) enum EventKind {
         to: NodeId,
         condition: Box<Condition>,
     },
+    /// The data that waits on the links moves on.
+    Transmit,
     PeerLost {
         node: NodeId,
         lost: NodeId,

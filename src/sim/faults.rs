@@ -18,6 +18,10 @@ impl Nodes {
         id.0 >= 1 && id.0 <= 8 && self.0 >> (id.0 - 1) & 1 == 1
     }
 
+    pub(super) fn only(id: NodeId) -> Self {
+        Self(1 << (id.0 - 1))
+    }
+
     fn one(rng: &mut Rng, count: u64) -> Self {
         Self(1 << rng.u64(0..count))
     }

@@ -5,7 +5,7 @@
 //! The [`world`] module runs the [`cluster`] and the [`actors`] outside it, and injects [`faults`].
 //! The [`checks`] module runs after every step. At the end, the [`history`] module checks
 //! linearizability. The `hosts` module then runs a cluster under a condition that does not end,
-//! and the `scenarios` module runs workloads that lead to rare situations.
+//! `links` runs one on bad links, and `scenarios` runs workloads that lead to rare situations.
 
 pub mod actors;
 pub mod checks;
@@ -15,10 +15,12 @@ mod fault_injection;
 pub mod faults;
 pub mod history;
 mod hosts;
+mod links;
 pub mod runner;
 mod scenarios;
 mod settings;
 pub mod shrink;
+mod submitter;
 pub mod violation;
 pub mod world;
 

@@ -9,9 +9,9 @@ use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::cluster::restores::Restores;
 use crate::sim::faults::{Fault, Groups};
 use crate::sim::hosts::Hosts;
-use crate::sim::scenarios;
 use crate::sim::shrink::shrink;
 use crate::sim::world::{Broken, Plan, Report, World, mix};
+use crate::sim::{links, scenarios};
 
 /// Maximum runs of a world while shrinking its faults.
 const SHRINK_RUNS_MAX: usize = 150;
@@ -119,14 +119,15 @@ fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
         }
         restores.follow(&mut world)?;
         hosts.as_mut().map_or(Ok(()), Hosts::run)?;
-        scenarios::run(&plan)
+        Ok((scenarios::run(&plan)?, links::run(&plan)?))
     }));
     match outcome {
-        Ok(Ok((trace, mut counts))) => {
+        Ok(Ok(((trace, mut counts), on_bad_links))) => {
             world.note(trace);
             counts.add(world.lease_counts());
             let mut report = world.report();
             hosts.iter().for_each(|hosts| report.add(&hosts.world.report()));
+            on_bad_links.iter().for_each(|trial| report.add(trial));
             Ok((report, counts))
         }
         Ok(Err(what)) => Err(world.broken(what)),

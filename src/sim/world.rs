@@ -24,6 +24,7 @@ use crate::sim::cluster::node::Node;
 use crate::sim::cluster::operator::{Operator, SPARES};
 use crate::sim::cluster::snapshot_transfers::Transfers;
 use crate::sim::cluster::storage::{Durable, Store};
+use crate::sim::cluster::uplinks::Uplinks;
 use crate::sim::event::{Asker, Caller, EventKind, Queue};
 use crate::sim::faults::{Fault, Groups, draw, with_chores, with_outages};
 use crate::sim::settings::limits;
@@ -173,6 +174,7 @@ pub struct World {
     /// The state known to be durable on each node's disk, in node order.
     pub(super) durable: Vec<Durable>,
     pub(super) network: Network,
+    pub(super) uplinks: Uplinks,
     pub(super) transfers: Transfers,
     pub(super) oracle: Oracle,
     pub(super) questions: Questions,
@@ -250,6 +252,7 @@ impl World {
             nodes: (1..=nodes).map(|id| Node::new(NodeId(id), rng.fork())).collect(),
             durable: (1..=nodes).map(|_| Durable::default()).collect(),
             network: Network::new(rng.fork()),
+            uplinks: Uplinks::default(),
             transfers: Transfers::new(rng.fork()),
             oracle: Oracle::default(),
             questions: Questions::default(),
@@ -433,6 +436,10 @@ impl World {
                 }
                 Ok(())
             }
+            EventKind::Transmit => {
+                self.step_uplinks();
+                Ok(())
+            }
             EventKind::Clean { node, life, cleanup } => self.clean(node, life, cleanup),
             EventKind::PeerLost { node, lost } => self.turn(node, Input::PeerLost(lost)),
             EventKind::Synced { node, life, seq } => self.synced(node, life, seq),
@@ -525,6 +532,7 @@ impl World {
             EventKind::Tick { .. }
             | EventKind::Message { .. }
             | EventKind::Condition { .. }
+            | EventKind::Transmit
             | EventKind::Ask { .. }
             | EventKind::Answered { .. }
             | EventKind::Actors

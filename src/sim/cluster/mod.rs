@@ -12,3 +12,4 @@ mod startup;
 pub(super) mod storage;
 mod turns;
 mod upgrades;
+pub(super) mod uplinks;

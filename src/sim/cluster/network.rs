@@ -1,6 +1,4 @@
-//! The simulated network: partitions, loss, duplication, delay and limited bandwidth.
-
-use std::collections::BTreeMap;
+//! The simulated network: partitions, loss, duplication and delay.
 
 use fastrand::Rng;
 
@@ -45,10 +43,8 @@ pub(in crate::sim) struct Network {
     pub(in crate::sim) repeat: Temporary<u32>,
     pub(in crate::sim) delay: Temporary<u64>,
     pub(in crate::sim) astray: Temporary<u32>,
-    /// The bytes that each node can send per second. Its links get equal shares.
+    /// The bytes that each node can send per second. See `uplinks.rs`.
     pub(in crate::sim) bandwidth: Temporary<u64>,
-    /// When each link will have sent what is queued on it.
-    busy_until: BTreeMap<(NodeId, NodeId), u64>,
 }
 
 impl Network {
@@ -62,7 +58,6 @@ impl Network {
             delay: Temporary::default(),
             astray: Temporary::default(),
             bandwidth: Temporary::default(),
-            busy_until: BTreeMap::new(),
         }
     }
 
@@ -119,20 +114,6 @@ impl Network {
         }
         let max = self.delay.at(now).unwrap_or(self.delay_ms_max);
         self.rng.u64(1..=max)
-    }
-
-    /// Queues bytes on one of a node's `links`, and returns the time until they have left.
-    pub(super) fn transmit(
-        &mut self,
-        now: u64,
-        link: (NodeId, NodeId),
-        links: u64,
-        bytes: u64,
-    ) -> u64 {
-        let Some(bytes_per_s) = self.bandwidth.at(now) else { return 0 };
-        let busy_until = self.busy_until.entry(link).or_default();
-        *busy_until = now.max(*busy_until) + bytes * links * 1000 / bytes_per_s;
-        *busy_until - now
     }
 
     /// Removes all network faults.

@@ -8,7 +8,9 @@ use crate::node::snapshots::receive;
 use crate::raft::core::SendError;
 use crate::raft::effects::{Offer, SendSnapshot};
 use crate::replica::input::Input;
+use crate::sim::cluster::uplinks::Connection;
 use crate::sim::event::{EventKind, Step};
+use crate::sim::settings::SCALED_WINDOW_BYTES;
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, place};
 use crate::storage::snapshot::{SnapshotError, SnapshotFile};
@@ -71,7 +73,10 @@ impl World {
         let transfers = &mut self.transfers;
         transfers.tokens += 1;
         let token = transfers.tokens;
-        let chunk_bytes = 1 << transfers.rng.u32(7..16);
+        let chunk_bytes = match self.is_scaled {
+            true => SCALED_WINDOW_BYTES / 2,
+            false => 1 << transfers.rng.u32(7..16),
+        };
         let transfer =
             Transfer { token, send, lives, attempt: 1, chunk_bytes, file: None, offset: None };
         transfers.under_way.insert((from, to), transfer);
@@ -262,8 +267,10 @@ impl World {
                     transfer.offset = Some(next);
                 }
                 let step = if next < file.bytes { Step::Chunk } else { Step::Finish };
-                let after = self.network.takes(self.now);
-                self.later(after, EventKind::Bulk { from, to, token, step });
+                let (link, after) =
+                    (Connection { from, to, is_bulk: true }, self.network.takes(self.now));
+                let arrival = EventKind::Bulk { from, to, token, step };
+                self.transmit(link, (offset, data.len() as u64), after, arrival);
                 Ok(())
             }
             Err(SnapshotError::OutOfOrder { .. }) if wrong != offset => {

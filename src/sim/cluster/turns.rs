@@ -10,6 +10,7 @@ use crate::sim::checks::oracle::may_leave;
 use crate::sim::cluster::new_disks::stays_empty;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::storage::{Refused, Store};
+use crate::sim::cluster::uplinks::Connection;
 use crate::sim::event::{Asker, EventKind};
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, mix, place};
@@ -200,7 +201,8 @@ impl World {
     }
 
     /// Sends a node's condition to the other nodes, if both ends have a control link.
-    fn report_condition(&mut self, from: NodeId, condition: Condition) {
+    fn report_condition(&mut self, from: NodeId, mut condition: Condition) {
+        condition.links.iter_mut().for_each(|links| self.add_arrivals(from, links));
         let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
         let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
         let (name, dir) = (sender.name, sender.dir);
@@ -211,20 +213,19 @@ impl World {
         };
         let peers = supporting.filter(|node| node.id != from).filter(is_linked);
         for to in peers.map(|node| node.id).collect::<Vec<_>>() {
-            self.later(1, EventKind::Condition { name, dir, to, condition: Box::new(condition) });
+            let condition = Box::new(condition.clone());
+            self.later(1, EventKind::Condition { name, dir, to, condition });
         }
     }
 
-    /// Returns how long a message waits for the bandwidth of its link.
-    fn transmit(&mut self, from: NodeId, to: NodeId, message: &Message) -> u64 {
+    /// Returns the bytes that a message takes on the main link, or `None` if it takes the control
+    /// link.
+    fn main_link_bytes(&self, from: NodeId, to: NodeId, message: &Message) -> Option<u64> {
         if self.replica(from).is_some_and(|it| it.raft().is_urgent(self.name(to), message)) {
-            return 0;
+            return None;
         }
-        let mut bytes = 0;
-        if let Message::AppendEntries { entries, .. } = message {
-            bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
-        }
-        self.network.transmit(self.now, (from, to), self.plan.nodes - 1, bytes)
+        let Message::AppendEntries { entries, .. } = message else { return Some(0) };
+        Some(entries.iter().map(|entry| entry.data.len() as u64).sum())
     }
 
     fn disk_ms(&mut self, id: NodeId) -> u64 {
@@ -265,8 +266,15 @@ impl World {
             let message = message.clone();
             self.later(again, EventKind::Message { from, name, dir, to, to_dir, message });
         }
-        let after = self.transmit(from, to, &message.message) + self.network.takes(now);
-        self.later(after, EventKind::Message { from, name, dir, to, to_dir, message });
+        let (bytes, after) =
+            (self.main_link_bytes(from, to, &message.message), self.network.takes(now));
+        let arrival = EventKind::Message { from, name, dir, to, to_dir, message };
+        match bytes {
+            Some(bytes) => {
+                self.transmit(Connection { from, to, is_bulk: false }, (0, bytes), after, arrival);
+            }
+            None => self.later(after, arrival),
+        }
         Ok(())
     }
 

@@ -11,7 +11,6 @@
 
 mod backlog;
 mod condition;
-mod submitter;
 
 use fastrand::Rng;
 
@@ -20,7 +19,7 @@ use crate::replica::capacity::disk::DiskSpace;
 use crate::replica::input::Input;
 use crate::sim::faults::Groups;
 use crate::sim::hosts::condition::Condition;
-use crate::sim::hosts::submitter::Submitter;
+use crate::sim::submitter::Submitter;
 use crate::sim::violation::Violation;
 use crate::sim::world::{BEGIN_MS, Plan, World, mix};
 use crate::types::{Millis, Term};

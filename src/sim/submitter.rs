@@ -26,11 +26,16 @@ pub(super) struct Submitter {
     sent: u64,
     /// When each unanswered submit was sent.
     in_flight: BTreeMap<u64, u64>,
+    accepted: u64,
     accepted_at: u64,
     last_refusal: String,
 }
 
 impl Submitter {
+    pub(super) fn accepted(&self) -> u64 {
+        self.accepted
+    }
+
     pub(super) fn accepted_at(&self) -> u64 {
         self.accepted_at
     }
@@ -45,7 +50,7 @@ impl Submitter {
         for (corr, reply) in std::mem::take(&mut world.submitter_replies) {
             self.in_flight.remove(&corr);
             if let Reply::Submitted(_) = reply {
-                self.accepted_at = now;
+                (self.accepted, self.accepted_at) = (self.accepted + 1, now);
             } else {
                 self.last_refusal = format!("{reply:?}");
             }

@@ -1,0 +1,126 @@
+//! Trials on slow links, which the client keeps full.
+
+use crate::sim::cluster::network::Temporary;
+use crate::sim::links::{STEP_MS, Trial};
+use crate::sim::settings::SCALED_WINDOW_BYTES;
+use crate::sim::violation::Violation;
+use crate::types::{NodeId, Term};
+
+/// The jobs per second that a link carries. The client can submit twice as many.
+const JOBS_PER_S: u64 = 5;
+
+/// The deadline for a node to catch up under load.
+const CATCH_UP_MS_MAX: u64 = 180_000;
+
+/// The cluster's rate is judged over this time, which is three cycles of the throttle.
+const RATE_MS: u64 = 30_000;
+
+/// One entry takes longer to arrive than a leader takes to resign. No election may follow.
+pub(super) fn crawl(trial: &mut Trial) -> Result<(), Violation> {
+    let job_bytes = draw_job_bytes(trial);
+    let (before, entry_ms) = (term(trial), trial.rng.u64(5_000..9_000));
+    limit_uplinks(trial, (trial.world.plan.nodes - 1) * job_bytes * 1000 / entry_ms);
+    let commit_index = trial.world.oracle.commit_index();
+    trial.pass(2 * entry_ms + 2_000)?;
+    if term(trial) != before {
+        return Err(format!("the leader was deposed on a link that takes {entry_ms} ms an entry"));
+    }
+    match trial.world.oracle.commit_index() > commit_index {
+        true => Ok(()),
+        false => Err("nothing commits on a slow link".into()),
+    }
+}
+
+/// A restarted voter must catch up, although the others could use all of the leader's uplink.
+pub(super) fn restart_on_shared_uplink(trial: &mut Trial) -> Result<(), Violation> {
+    let bytes_per_s = draw_job_bytes(trial) * JOBS_PER_S;
+    limit_uplinks(trial, (trial.world.plan.nodes - 1) * bytes_per_s);
+    trial.pass(3_000)?;
+    let id = NodeId(trial.rng.u64(1..=trial.world.plan.nodes));
+    restart(trial, id)?;
+    catch_up(trial, id)
+}
+
+/// One follower's link is slower than the others. It must not cost more than half of the cluster's
+/// rate, and must catch up if its link can carry over half.
+pub(super) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> {
+    let bytes_per_s = draw_job_bytes(trial) * JOBS_PER_S;
+    let slow = NodeId(trial.leader()?.0 % trial.world.plan.nodes + 1);
+    let percent = trial.rng.u64(5..100);
+    limit_uplinks(trial, trial.world.plan.nodes * bytes_per_s);
+    let rate = |id| (id, if id == slow { bytes_per_s * percent / 100 } else { bytes_per_s });
+    let downlinks = trial.ids().map(rate);
+    trial.world.uplinks.downlinks.extend(downlinks);
+    restart(trial, slow)?;
+    let before = trial.submitter.accepted();
+    trial.pass(RATE_MS)?;
+    let (accepted, possible) = (trial.submitter.accepted() - before, JOBS_PER_S * RATE_MS / 1000);
+    // Entries are a little larger than their jobs, and the jobs in flight are not counted yet.
+    if accepted * 100 < possible * 45 {
+        return Err(format!(
+            "a link with {percent}% of the rate lets only {accepted} of {possible} jobs through"
+        ));
+    }
+    if percent < 70 {
+        return Ok(());
+    }
+    catch_up(trial, slow).map_err(|why| format!("{why}, with {percent}% of the rate"))
+}
+
+fn draw_job_bytes(trial: &mut Trial) -> u64 {
+    trial.job_bytes = trial.rng.usize(SCALED_WINDOW_BYTES / 4..SCALED_WINDOW_BYTES);
+    trial.job_bytes as u64
+}
+
+fn limit_uplinks(trial: &mut Trial, bytes_per_s: u64) {
+    trial.world.network.bandwidth = Temporary::new(bytes_per_s, u64::MAX);
+}
+
+fn restart(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {
+    let down_ms = trial.rng.u64(4_000..10_000);
+    trial.kill(id, down_ms);
+    trial.pass(down_ms + STEP_MS)
+}
+
+fn catch_up(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {
+    let before = term(trial);
+    let is_in_sync = |trial: &Trial| {
+        let leader = trial.world.leader().and_then(|leader| trial.world.replica(leader));
+        leader.is_some_and(|leader| leader.voters_in_sync().any(|it| it == id))
+    };
+    trial.wait(CATCH_UP_MS_MAX, &format!("node {id} does not catch up under load"), &is_in_sync)?;
+    match term(trial) == before {
+        true => Ok(()),
+        false => Err(format!("the leader was deposed while node {id} caught up")),
+    }
+}
+
+fn term(trial: &Trial) -> Option<Term> {
+    Some(trial.world.replica(trial.world.leader()?)?.raft().term())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run_seeds(seeds: u64, body: &dyn Fn(&mut Trial) -> Result<(), Violation>) {
+        for seed in 0..seeds {
+            Trial::run(seed, 3 + seed % 2 * 2, body).unwrap_or_else(|why| panic!("{seed}: {why}"));
+        }
+    }
+
+    #[test]
+    fn slow_link_causes_no_election() {
+        run_seeds(4, &crawl);
+    }
+
+    #[test]
+    fn restarted_voter_catches_up_on_a_full_uplink() {
+        run_seeds(6, &restart_on_shared_uplink);
+    }
+
+    #[test]
+    fn slow_follower_costs_at_most_half() {
+        run_seeds(10, &slow_follower);
+    }
+}

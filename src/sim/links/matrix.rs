@@ -1,0 +1,192 @@
+//! Makes each directed link healthy, dead, or stall on large messages, and checks three invariants:
+//!
+//! 1. If some majority has healthy links among its members, submits succeed again within 15 s.
+//! 2. While no submit succeeds, a problem says so within 10 s.
+//! 3. If no link stalls and `may-stop` approves after 10 s, the cluster commits without that node.
+
+use std::fmt;
+
+use crate::raft::quorum::majority;
+use crate::sim::cluster::uplinks::MTU_BYTES;
+use crate::sim::faults::Nodes;
+use crate::sim::links::{STEP_MS, Trial};
+use crate::sim::violation::Violation;
+use crate::types::NodeId;
+use crate::wire::health::{kinds, largest_linked_set};
+
+const RECOVERY_MS_MAX: u64 = 15_000;
+
+const REPORT_MS_MAX: u64 = 10_000;
+
+/// The checks continue for longer than a leader takes to resign.
+const LASTING_MS: u64 = RECOVERY_MS_MAX + 5_000;
+
+/// A working cluster accepts a job at least this often.
+const GAP_MS_MAX: u64 = 2_000;
+
+/// The cluster is watched for this long after a node has stopped.
+const STOPPED_MS: u64 = 5_000;
+
+const FOREVER_MS: u64 = 3_600_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Dead,
+    Stalls,
+}
+
+/// The links that are not healthy.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Matrix(Vec<(NodeId, NodeId, Fault)>);
+
+fn all_links(trial: &Trial) -> Vec<(NodeId, NodeId)> {
+    let pairs = trial.ids().flat_map(|from| trial.ids().map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from != to).collect()
+}
+
+impl Matrix {
+    /// Draws faults, more often on the leader's links. In half of the draws, they spare a majority.
+    pub(super) fn draw(trial: &mut Trial) -> Result<Self, Violation> {
+        let (leader, links) = (trial.leader()?, all_links(trial));
+        let mut spared: Vec<NodeId> = trial.ids().collect();
+        let rng = &mut trial.rng;
+        rng.shuffle(&mut spared);
+        spared.truncate(if rng.bool() { majority(spared.len()) } else { 0 });
+        let stall_percent = rng.choice([0, 50, 100]).unwrap_or_default();
+        let (percent, leader_percent) = (rng.u32(5..100), rng.choice([0, 50, 100]).unwrap_or(0));
+        let mut faults = Vec::new();
+        for (from, to) in links {
+            let percent = if from == leader || to == leader { leader_percent } else { percent };
+            if rng.u32(0..100) < percent && !(spared.contains(&from) && spared.contains(&to)) {
+                let stalls = rng.u32(0..100) < stall_percent;
+                faults.push((from, to, if stalls { Fault::Stalls } else { Fault::Dead }));
+            }
+        }
+        Ok(Self(faults))
+    }
+
+    /// Runs the checks, and returns whether a node was stopped. Unless `to_stop` names that node,
+    /// it is the first one that `may-stop` approves, starting with the leader.
+    pub(super) fn run(
+        &self,
+        trial: &mut Trial,
+        to_stop: Option<NodeId>,
+    ) -> Result<bool, Violation> {
+        self.begin(trial);
+        let began = trial.world.now;
+        let result = self.watch(trial, began).and_then(|()| match self.stalls() {
+            true => Ok(false),
+            false => stop_if_approved(trial, to_stop),
+        });
+        result.map_err(|why| {
+            format!("{why}, {} ms into these faults:{self}", trial.world.now - began)
+        })
+    }
+
+    fn stalls(&self) -> bool {
+        self.0.iter().any(|(_, _, fault)| *fault == Fault::Stalls)
+    }
+
+    fn begin(&self, trial: &mut Trial) {
+        let bytes = trial.rng.u64(MTU_BYTES..2 * MTU_BYTES);
+        trial.job_bytes = usize::try_from(bytes).unwrap_or_default();
+        let world = &mut trial.world;
+        world.uplinks.do_stalls_break = trial.rng.bool();
+        for &(from, to, fault) in &self.0 {
+            match fault {
+                Fault::Dead => {
+                    let (from, to) = (Nodes::only(from), Nodes::only(to));
+                    world.network.cut(world.now, from, to, false, 0, FOREVER_MS);
+                }
+                Fault::Stalls => world.uplinks.stalling.push((from, to)),
+            }
+        }
+    }
+
+    /// Checks the first two invariants.
+    fn watch(&self, trial: &mut Trial, began: u64) -> Result<(), Violation> {
+        let ids: Vec<NodeId> = trial.ids().collect();
+        let faulty: Vec<_> = self.0.iter().map(|(from, to, _)| (*from, *to)).collect();
+        let can_commit = largest_linked_set(&ids, &faulty).len() >= majority(ids.len());
+        // Dead links alone settle sooner, and `may-stop` must be right by then.
+        let lasting_ms = if self.stalls() { LASTING_MS } else { REPORT_MS_MAX };
+        for since_ms in (1..=lasting_ms / STEP_MS).map(|step| step * STEP_MS) {
+            trial.pass(STEP_MS)?;
+            let gap_ms = trial.world.now - trial.submitter.accepted_at().max(began);
+            if can_commit && since_ms >= RECOVERY_MS_MAX.min(lasting_ms) && gap_ms > GAP_MS_MAX {
+                return Err("no job is accepted, although a majority has healthy links".into());
+            }
+            // An unreachable node does not change the exit code of `cluster status`.
+            let findings = || trial.health().into_iter().flat_map(|it| it.findings);
+            if gap_ms >= REPORT_MS_MAX
+                && !findings().any(|it| it.is_problem && it.kind != kinds::UNREACHABLE)
+            {
+                return Err("no job is accepted, and no problem is reported".into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks the third invariant.
+fn stop_if_approved(trial: &mut Trial, to_stop: Option<NodeId>) -> Result<bool, Violation> {
+    let Some(health) = trial.health().filter(|it| it.status.from_leader) else { return Ok(false) };
+    let quorum = majority(trial.ids().count());
+    let may_stop = |id: &NodeId| health.voters_without(&[*id], &|_| true).len() >= quorum;
+    let candidates = health.status.leader.into_iter().chain(trial.ids());
+    let mut candidates = candidates.filter(|id| to_stop.is_none_or(|wanted| wanted == *id));
+    let Some(id) = candidates.find(may_stop) else { return Ok(false) };
+    trial.kill(id, FOREVER_MS);
+    trial.pass(STOPPED_MS)?;
+    match trial.world.now - trial.submitter.accepted_at() > GAP_MS_MAX {
+        true => Err(format!("no job is accepted after may-stop approved stopping node {id}")),
+        false => Ok(true),
+    }
+}
+
+impl fmt::Display for Matrix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|(from, to, fault)| write!(f, " {from}->{to} {fault:?}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the combination with this number. Its digits refer to the leader as the first node,
+    /// so that the combinations differ whichever node was elected.
+    fn combination(mut number: u64, trial: &Trial) -> Matrix {
+        let leader = trial.leader().unwrap();
+        let rotate = |id: NodeId| NodeId((id.0 + leader.0 - 2) % 3 + 1);
+        let mut faults = Vec::new();
+        for (from, to) in all_links(trial) {
+            let fault = [None, Some(Fault::Dead), Some(Fault::Stalls)][(number % 3) as usize];
+            faults.extend(fault.map(|fault| (rotate(from), rotate(to), fault)));
+            number /= 3;
+        }
+        Matrix(faults)
+    }
+
+    #[test]
+    fn all_729_combinations_of_three_nodes() {
+        let mut stops = 0;
+        for number in 0..729 {
+            for id in 1..=3 {
+                let result = Trial::run(number, 3, &|trial| {
+                    let matrix = combination(number, trial);
+                    Ok((matrix.stalls(), matrix.run(trial, Some(NodeId(id)))?))
+                });
+                let (_, (stalls, was_stopped)) =
+                    result.unwrap_or_else(|why| panic!("combination {number}: {why}"));
+                stops += u32::from(was_stopped);
+                if stalls {
+                    break;
+                }
+            }
+        }
+        // Each pair of nodes has healthy links in 16 of the 64 combinations without a stall. The
+        // third node may then stop, unless it leads and lacks a link to one of them.
+        assert!((32..=48).contains(&stops), "{stops} stops were approved");
+    }
+}

@@ -1,0 +1,151 @@
+//! Runs a cluster on links that stay bad, and checks that it commits or says why it cannot.
+//!
+//! `matrix` gives each directed link a fault, and `bandwidth` makes links slow. Each trial has its
+//! own cluster, with one client and no workers.
+
+mod bandwidth;
+mod matrix;
+
+use fastrand::Rng;
+
+use crate::sim::actors::Actors;
+use crate::sim::faults::{Groups, Nodes, Victim, What};
+use crate::sim::links::matrix::Matrix;
+use crate::sim::submitter::Submitter;
+use crate::sim::violation::Violation;
+use crate::sim::world::{Plan, Report, World, mix};
+use crate::types::{Level, NodeId};
+use crate::wire::health::Health;
+
+/// The interval between the client's steps, and between checks.
+const STEP_MS: u64 = 100;
+
+/// The deadline for a healthy cluster to form.
+const START_MS_MAX: u64 = 15_000;
+
+/// Runs one randomly chosen trial, unless the plan has no network faults or too few nodes.
+pub(super) fn run(plan: &Plan) -> Result<Option<Report>, Violation> {
+    if !plan.groups.net || plan.nodes < 3 {
+        return Ok(None);
+    }
+    let trial = Trial::run(mix(0x6c_696e_6b73, plan.seed), plan.nodes, &|trial| match trial
+        .rng
+        .u32(0..12)
+    {
+        0 => bandwidth::crawl(trial),
+        1 => bandwidth::restart_on_shared_uplink(trial),
+        2 => bandwidth::slow_follower(trial),
+        _ => Matrix::draw(trial)?.run(trial, None).map(drop),
+    });
+    trial.map(|(report, ())| Some(report))
+}
+
+struct Trial {
+    world: World,
+    submitter: Submitter,
+    rng: Rng,
+    job_bytes: usize,
+}
+
+impl Trial {
+    /// Starts a healthy cluster, and runs `body` on it.
+    fn run<T>(
+        seed: u64,
+        nodes: u64,
+        body: &dyn Fn(&mut Self) -> Result<T, Violation>,
+    ) -> Result<(Report, T), Violation> {
+        let mut rng = Rng::with_seed(seed);
+        let plan = Plan { seed: rng.u64(..), nodes, groups: Groups::NONE, only: None };
+        let mut world = World::at_rest(plan);
+        world.actors = Actors::of_workers(&[], &mut rng, world.plan.nodes);
+        let mut trial = Self { world, submitter: Submitter::default(), rng, job_bytes: 0 };
+        let result = trial.start().and_then(|()| body(&mut trial));
+        let result = result.map_err(|why| format!("{why}\n{}", trial.describe()))?;
+        trial.world.report.faults += 1;
+        Ok((trial.world.report(), result))
+    }
+
+    fn start(&mut self) -> Result<(), Violation> {
+        let is_formed = |trial: &Self| {
+            trial.health().is_some_and(|Health { status, .. }| {
+                status.level == Level::NEWEST && status.in_sync.len() == status.nodes.len()
+            })
+        };
+        self.wait(START_MS_MAX, "a healthy cluster does not form", &is_formed)
+    }
+
+    /// Lets time pass while the client submits jobs.
+    fn pass(&mut self, ms: u64) -> Result<(), Violation> {
+        for _ in 0..ms / STEP_MS {
+            self.submitter.step(&mut self.world, self.job_bytes, &mut self.rng);
+            self.world.run_for(STEP_MS)?;
+        }
+        Ok(())
+    }
+
+    fn wait(
+        &mut self,
+        ms_max: u64,
+        otherwise: &str,
+        condition: &dyn Fn(&Self) -> bool,
+    ) -> Result<(), Violation> {
+        let deadline = self.world.now + ms_max;
+        while !condition(self) {
+            if self.world.now >= deadline {
+                return Err(otherwise.into());
+            }
+            self.pass(STEP_MS)?;
+        }
+        Ok(())
+    }
+
+    fn ids(&self) -> impl Iterator<Item = NodeId> + use<> {
+        (1..=self.world.plan.nodes).map(NodeId)
+    }
+
+    fn leader(&self) -> Result<NodeId, Violation> {
+        self.world.leader().ok_or_else(|| "a healthy cluster has no leader".into())
+    }
+
+    fn kill(&mut self, id: NodeId, down_ms: u64) {
+        let who = Victim::Of(Nodes::only(id));
+        self.world.inject_fault(What::Crash {
+            who,
+            power: false,
+            torn: false,
+            down_ms,
+            again: None,
+        });
+    }
+
+    /// Returns what `cluster status` shows: the leader's view, or else that of any node.
+    fn health(&self) -> Option<Health> {
+        let asked = self.world.leader().into_iter().chain(self.ids());
+        asked.filter_map(|id| self.world.replica(id)).map(|it| it.cluster_health()).next()
+    }
+
+    fn describe(&self) -> String {
+        let findings = self.health().map(|it| it.findings).unwrap_or_default();
+        let findings: String = findings.iter().map(|it| format!("  {it}\n")).collect();
+        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_refusal())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `RAFTQ_TEST_LINK_MINUTES` and `RAFTQ_TEST_LINK_SEED` select a longer run.
+    #[test]
+    fn random_trials_on_three_and_five_nodes() {
+        let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+        let goal_ms = setting("RAFTQ_TEST_LINK_MINUTES", 15) * 60_000;
+        let (mut seed, mut sum) = (setting("RAFTQ_TEST_LINK_SEED", 0), Report::default());
+        while sum.simulated_ms < goal_ms {
+            let plan = Plan { seed, nodes: 3 + seed % 2 * 2, groups: Groups::ALL, only: None };
+            sum.add(&run(&plan).unwrap_or_else(|why| panic!("seed {seed}: {why}")).unwrap());
+            seed += 1;
+        }
+        eprintln!("{} trials in {} minutes", sum.faults, sum.simulated_ms / 60_000);
+    }
+}
