@@ -6,7 +6,6 @@ Needs root, a C compiler, ip, tc and loop devices. Exit code 1 if a trial fails.
 
 from __future__ import annotations
 
-import argparse
 import json
 import os
 import shutil
@@ -18,9 +17,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from datetime import datetime, timezone
-from pathlib import Path
 
-from hosts_world import MIB, Cluster, Violation, require, system, until
+from hosts_world import MIB, Cluster, require, run_trials, system, trial_parser, until
 from upgrade import released as build_release
 
 DAY = 86_400
@@ -336,30 +334,48 @@ def soak(binary: str, minutes: float) -> None:
                 result = cluster.call(*words)
                 acknowledged.update(result.stdout.split() if result.returncode == 0 else [])
 
+        alarms = list[str]()
+
+        def watch(seconds: float) -> None:
+            """Waits, and notes every problem and election meanwhile."""
+            deadline, term = time.monotonic() + seconds, cluster.status()["term"]
+            while time.monotonic() < deadline:
+                time.sleep(2)
+                status = cluster.status()
+                alarms.extend(
+                    it["cause"] for it in status["findings"] if it["severity"] == "problem"
+                )
+                if status["term"] != term:
+                    term = status["term"]
+                    alarms.append(f"an election in term {term}")
+
         with ThreadPoolExecutor() as pool, ExitStack() as stack:
             stack.callback(is_over.set)
             submitters = [pool.submit(keep_submitting) for _ in range(2)]
             until("a job has run", 30, ran.exists)
-            time.sleep(minutes * 20)
+            watch(minutes * 20)
             cluster.shift_clocks([1, 2], YEAR)
             time.sleep(15)
             cluster.shift_clocks([1, 2], 0)
-            time.sleep(minutes * 20)
+            watch(minutes * 20)
             killed = cluster.leader()
             surviving = [it for it in long if not cluster.job(it)["worker"].endswith(str(killed))]
             cluster.kill(killed)
             time.sleep(10)
-            # The leader does not slow down for this node, so it may lag while the link is full.
+            # The node may need a snapshot, which shares the leader's link with the load.
+            began = time.monotonic()
             cluster.start_node(killed)
-            time.sleep(minutes * 20)
+            cluster.wait_until_ready(600)
+            took = time.monotonic() - began
+            print(f"  ok: the killed node is ready after {took:.0f} s, under load", flush=True)
+            watch(max(minutes * 20 - took, 0))
+            require(not alarms, f"no problem is reported without a fault: {alarms}")
         for submitter in submitters:
             submitter.result()
         cluster.show_status()
         print(f"  {len(acknowledged)} jobs acknowledged, in term {cluster.status()['term']}")
         require(not cluster.exited(), "no node has exited")
         until("every job has run", 600, lambda: acknowledged <= set(ran.read_text().split()))
-        cluster.wait_until_ready(300)
-        print("  ok: the killed node has caught up", flush=True)
         attempts = [cluster.job(it)["attempt"] for it in surviving]
         require(set(attempts) == {1}, f"none of {len(attempts)} surviving long jobs has restarted")
         until("no problem remains", 60, lambda: cluster.call("cluster", "status").returncode == 0)
@@ -386,25 +402,12 @@ TRIALS: list[Callable[[str], None]] = [
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path)
-    parser.add_argument("names", nargs="*", metavar="TRIAL", help="default: all, including soak")
+    parser = trial_parser(__doc__)
     parser.add_argument("--minutes", type=float, default=30, help="the length of the soak")
     args = parser.parse_args()
     trials = {trial.__name__: trial for trial in TRIALS}
     trials["soak"] = lambda binary: soak(binary, args.minutes)
-    if unknown := set(args.names) - set(trials):
-        parser.error(f"unknown trials {sorted(unknown)}; choose from {list(trials)}")
-    failed = []
-    for name in args.names or trials:
-        print(name, flush=True)
-        try:
-            trials[name](str(args.binary.resolve()))
-        except Violation as violation:
-            print(f"  FAILED: {violation}", flush=True)
-            failed.append(name)
-    print(f"failed: {', '.join(failed)}" if failed else "all trials passed")
-    return 1 if failed else 0
+    return run_trials(args, trials)
 
 
 if __name__ == "__main__":

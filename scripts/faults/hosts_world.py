@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import shutil
 import struct
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -38,6 +39,29 @@ def until(what: str, seconds: float, holds: Callable[[], object]) -> None:
 
 def system(*command: object) -> None:
     subprocess.run([str(word) for word in command], check=True, stdout=subprocess.DEVNULL)
+
+
+def trial_parser(description: str) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=description)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("names", nargs="*", metavar="TRIAL", help="default: all")
+    return parser
+
+
+def run_trials(args: argparse.Namespace, trials: Mapping[str, Callable[[str], None]]) -> int:
+    if unknown := set(args.names) - set(trials):
+        print(f"unknown trials {sorted(unknown)}; choose from {list(trials)}", file=sys.stderr)
+        return 2
+    failed = []
+    for name in args.names or trials:
+        print(name, flush=True)
+        try:
+            trials[name](str(args.binary.resolve()))
+        except Violation as violation:
+            print(f"  FAILED: {violation}", flush=True)
+            failed.append(name)
+    print(f"failed: {', '.join(failed)}" if failed else "all trials passed")
+    return 1 if failed else 0
 
 
 class Cluster(cluster.Cluster):
@@ -103,10 +127,23 @@ class Cluster(cluster.Cluster):
     def delay_syncs(self, nodes: Sequence[int], ms: int) -> None:
         self._set(nodes, 8, ms)
 
+    def _limit(self, host: int, device: str, mbits: int) -> None:
+        # The burst also lengthens the queue, which must stay short on the slowest links.
+        burst = "128kb" if mbits >= 20 else "8kb"
+        rule = f"qdisc replace dev {device} root tbf rate {mbits}mbit burst {burst} latency 30ms"
+        system("tc", "-n", self._namespace(host), *rule.split())
+
     def limit_links(self, mbits: int) -> None:
         for node in self.ids:
-            rule = f"qdisc replace dev eth0 root tbf rate {mbits}mbit burst 128kb latency 30ms"
-            system("tc", "-n", self._namespace(node), *rule.split())
+            self._limit(node, "eth0", mbits)
+
+    def limit_downlink(self, node: int, mbits: int) -> None:
+        self._limit(0, f"v{node}", mbits)
+
+    def drop(self, sender: int, receiver: int, above_bytes: int = 0) -> None:
+        """Drops the packets of one direction that are larger than this."""
+        rule = f"-A INPUT -s 10.68.0.{sender} -m length --length {above_bytes + 1}:65535 -j DROP"
+        system(*self._enter(receiver), "iptables", *rule.split())
 
     def set_link(self, node: int, state: str) -> None:
         """Disconnects a host with "down", and connects it again with "up"."""
