@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::{Either, join_all};
 
 use crate::client::call::driver;
+pub(crate) use crate::client::call::driver::Veto;
 use crate::client::call::known_nodes::{Addr, Cluster, SEEDS_MAX, is_addr};
 use crate::client::clock;
 use crate::client::connection::in_flight::Lost;
@@ -66,11 +67,17 @@ const _: () = assert!(POLL_MS_MAX <= WAIT_MS_MAX);
 pub struct Client {
     pool: Arc<Pool>,
     pub(crate) request_timeout: Duration,
-    /// The identity and permissions of the caller, when this client acts on a caller's behalf.
-    /// Without a pass, only the nodes check permissions.
-    pass: Option<Arc<Pass>>,
-    /// `None` with a pass, because the requests of a node's callers are independent.
+    /// Set when this client acts on a caller's behalf. Otherwise only the nodes check permissions.
+    relay: Option<Relay>,
+    /// `None` for a relay, because the requests of a node's callers are independent.
     pub(super) order: Option<Arc<SubmitOrder>>,
+}
+
+/// The caller whose requests a node relays.
+#[derive(Clone, Debug)]
+struct Relay {
+    pass: Arc<Pass>,
+    veto: Arc<dyn Veto>,
 }
 
 /// A builder for a [`Client`].
@@ -246,7 +253,7 @@ impl Builder {
         let settings = Settings { names, agent, token, tls, local_auth, connect_timeout };
         let pool = Pool::new(cluster, Arc::new(settings));
         let order = Some(Arc::default());
-        Ok(Client { pool, request_timeout: self.request_timeout, pass: None, order })
+        Ok(Client { pool, request_timeout: self.request_timeout, relay: None, order })
     }
 }
 
@@ -657,14 +664,14 @@ impl Client {
 
     /// Returns a client for the same cluster with its own connections.
     pub(crate) fn sibling(&self) -> Self {
-        let (request_timeout, pass) = (self.request_timeout, self.pass.clone());
-        Self { pool: self.pool.sibling(), request_timeout, pass, order: self.order.clone() }
+        let (request_timeout, relay) = (self.request_timeout, self.relay.clone());
+        Self { pool: self.pool.sibling(), request_timeout, relay, order: self.order.clone() }
     }
 
     /// Returns a client that acts for the holder of `pass`. Both clients share their connections.
     #[cfg(feature = "server")]
-    pub(crate) fn with_pass(&self, pass: &Arc<Pass>) -> Self {
-        Self { pass: Some(Arc::clone(pass)), order: None, ..self.clone() }
+    pub(crate) fn relaying(&self, pass: &Arc<Pass>, veto: Arc<dyn Veto>) -> Self {
+        Self { relay: Some(Relay { pass: Arc::clone(pass), veto }), order: None, ..self.clone() }
     }
 
     /// Sends a request to one node without retrying. The error is a message for display.
@@ -704,18 +711,18 @@ impl Client {
         only: Option<Addr>,
         deadline: Moment,
     ) -> impl Future<Output = Result<Reply, Error>> {
-        match &self.pass {
-            None => driver::call(&self.pool, request.into(), only, true, deadline).left_future(),
-            Some(pass) => {
+        match &self.relay {
+            None => driver::call(&self.pool, request.into(), only, deadline).left_future(),
+            Some(relay) => {
                 let request = Arc::unwrap_or_clone(request.into());
-                Box::pin(self.call_with_pass(pass, request, only, deadline)).right_future()
+                Box::pin(self.call_relayed(relay, request, only, deadline)).right_future()
             }
         }
     }
 
-    async fn call_with_pass(
+    async fn call_relayed(
         &self,
-        pass: &Pass,
+        Relay { pass, veto }: &Relay,
         request: Request,
         only: Option<Addr>,
         deadline: Moment,
@@ -724,7 +731,7 @@ impl Client {
             |refusal| Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         rights::check(pass, &request).map_err(refused)?;
         let request = Arc::new(rights::signed(pass, request));
-        let reply = match driver::call(&self.pool, request, only, false, deadline).await {
+        let reply = match driver::relay(&self.pool, request, only, &**veto, deadline).await {
             // No request was sent. The other nodes rejected this node's credentials, not the
             // caller's.
             Err(Error::Refused { refusal, story })

@@ -25,6 +25,7 @@ use crate::net::protocol_detection;
 use crate::net::protocol_detection::Opening;
 use crate::net::session;
 use crate::net::shared::{Ctx, FULL, RESERVED_FIRST_BYTE};
+use crate::net::stalls::{Arrivals, Epoch};
 use crate::net::text::session as text_session;
 use crate::net::tls::Tls;
 use crate::tasks;
@@ -42,17 +43,18 @@ const ACCEPTS_PER_YIELD: u32 = 64;
 pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
     let draining = ctx.stop.draining();
     let silent = Arc::new(Silent::new());
+    let mut arrivals = Arrivals::since(Epoch::current());
     for count in (1..=ACCEPTS_PER_YIELD).cycle() {
         if count == ACCEPTS_PER_YIELD {
             task::yield_now().await;
         }
-        let accepted = futures::select_biased! {
+        let (accepted, since) = futures::select_biased! {
             _ = draining.recv().fuse() => return,
-            accepted = listener.accept().fuse() => accepted,
+            accepted = arrivals.wait(|| listener.accept()).fuse() => accepted,
         };
         match accepted {
             Ok((stream, _)) => {
-                admit(&ctx, stream, &silent, &alive);
+                admit(&ctx, stream, since, &silent, &alive);
             }
             Err(error) => {
                 ctx.metrics().accept_errors.raise();
@@ -67,7 +69,13 @@ pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
 }
 
 /// Spawns a task for a connection. Closes the connection instead if the node is full.
-fn admit(ctx: &Arc<Ctx>, stream: TcpStream, silent: &Arc<Silent>, alive: &Sender<()>) {
+fn admit(
+    ctx: &Arc<Ctx>,
+    stream: TcpStream,
+    since: Epoch,
+    silent: &Arc<Silent>,
+    alive: &Sender<()>,
+) {
     let Some(place) = ctx.connections.take() else {
         ctx.metrics().connections_refused.raise();
         return;
@@ -79,7 +87,7 @@ fn admit(ctx: &Arc<Ctx>, stream: TcpStream, silent: &Arc<Silent>, alive: &Sender
         ctx.metrics().connections_open.raise();
         futures::select_biased! {
             _ = cutting.recv().fuse() => {}
-            () = serve(&ctx, stream, &silent, &place).fuse() => {}
+            () = serve(&ctx, stream, since, &silent, &place).fuse() => {}
         }
         ctx.metrics().connections_open.lower();
         drop(place);
@@ -87,15 +95,16 @@ fn admit(ctx: &Arc<Ctx>, stream: TcpStream, silent: &Arc<Silent>, alive: &Sender
     });
 }
 
-async fn serve(ctx: &Arc<Ctx>, stream: TcpStream, silent: &Silent, place: &Place) {
+async fn serve(ctx: &Arc<Ctx>, stream: TcpStream, since: Epoch, silent: &Silent, place: &Place) {
     let is_reserved = place.ordinal > ctx.config.connections_max;
     let stream = Stream::from(stream);
-    let Some(first) = first_byte(ctx, &stream, silent, is_reserved).await else { return };
+    let first = first_byte(ctx, &stream, since, silent, is_reserved).await;
+    let Some((first, since)) = first else { return };
     match &ctx.shared.tls {
         Some(tls) if protocol_detection::opening(first.byte) == Opening::Tls => {
-            Box::pin(serve_encrypted(ctx, tls, stream, silent, is_reserved)).await;
+            Box::pin(serve_encrypted(ctx, tls, stream, since, silent, is_reserved)).await;
         }
-        Some(_) | None => dispatch(ctx, stream, first, is_reserved).await,
+        Some(_) | None => dispatch(ctx, stream, first, since, is_reserved).await,
     }
 }
 
@@ -105,6 +114,7 @@ async fn serve_encrypted(
     ctx: &Arc<Ctx>,
     tls: &Tls,
     plain: Stream,
+    since: Epoch,
     silent: &Silent,
     is_reserved: bool,
 ) {
@@ -120,8 +130,8 @@ async fn serve_encrypted(
         }
     };
     let serving = async {
-        if let Some(first) = first_byte(ctx, &stream, silent, is_reserved).await {
-            dispatch(ctx, stream.clone(), first, is_reserved).await;
+        if let Some((first, since)) = first_byte(ctx, &stream, since, silent, is_reserved).await {
+            dispatch(ctx, stream.clone(), first, since, is_reserved).await;
         }
     };
     let mut serving = pin!(serving.fuse());
@@ -141,12 +151,18 @@ async fn serve_encrypted(
 }
 
 /// Selects the protocol by the first byte, and serves the connection.
-async fn dispatch(ctx: &Arc<Ctx>, stream: Stream, first: FirstByte, is_reserved: bool) {
+async fn dispatch(
+    ctx: &Arc<Ctx>,
+    stream: Stream,
+    first: FirstByte,
+    since: Epoch,
+    is_reserved: bool,
+) {
     match protocol_detection::opening(first.byte) {
         // The futures are boxed, so that a silent connection does not reserve memory for a session.
-        Opening::Frames => Box::pin(frames(ctx, stream, is_reserved)).await,
+        Opening::Frames => Box::pin(frames(ctx, stream, since, is_reserved)).await,
         Opening::Text => {
-            let serving = text_or_http(Arc::clone(ctx), stream, first, is_reserved).boxed();
+            let serving = text_or_http(Arc::clone(ctx), stream, first, since, is_reserved).boxed();
             if let Err(error) = HTTP.run(serving).await {
                 log::error!("closing a connection that cannot be served: {error}");
             }
@@ -155,13 +171,17 @@ async fn dispatch(ctx: &Arc<Ctx>, stream: Stream, first: FirstByte, is_reserved:
     }
 }
 
-async fn text_or_http(ctx: Arc<Ctx>, stream: Stream, first: FirstByte, is_reserved: bool) {
-    if first.is_typed {
-        text_session::serve_typed(&ctx, stream).await;
-    } else if !is_reserved {
-        text_session::serve(&ctx, stream, false).await;
+async fn text_or_http(
+    ctx: Arc<Ctx>,
+    stream: Stream,
+    first: FirstByte,
+    since: Epoch,
+    is_reserved: bool,
+) {
+    if !is_reserved {
+        text_session::serve_since(&ctx, stream, since, first.is_typed, false).await;
     } else if let Some(_permit) = ctx.text_reserved.take() {
-        text_session::serve(&ctx, stream, true).await;
+        text_session::serve_since(&ctx, stream, since, false, true).await;
     } else {
         text_session::refuse(&ctx, stream, FULL, RESERVED_FIRST_BYTE).await;
     }
@@ -176,18 +196,23 @@ fn noise(ctx: &Ctx, first: u8) {
 async fn first_byte(
     ctx: &Ctx,
     stream: &Stream,
+    since: Epoch,
     silent: &Silent,
     is_reserved: bool,
-) -> Option<FirstByte> {
+) -> Option<(FirstByte, Epoch)> {
     let patience = &ctx.config.patience;
-    let first = if is_reserved {
-        let byte = within(patience.first_byte.min(RESERVED_FIRST_BYTE), stream.first_byte()).await;
-        byte.map(|byte| byte.map(|byte| FirstByte { byte, is_typed: false }))
-    } else {
-        silent.first_byte(stream, patience).await
+    let read = || async move {
+        if is_reserved {
+            let byte =
+                within(patience.first_byte.min(RESERVED_FIRST_BYTE), stream.first_byte()).await;
+            byte.map(|byte| byte.map(|byte| FirstByte { byte, is_typed: false }))
+        } else {
+            silent.first_byte(stream, patience).await
+        }
     };
+    let (first, since) = Arrivals::since(since).wait(read).await;
     match first {
-        Ok(first) => return first,
+        Ok(first) => return Some((first?, since)),
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             ctx.metrics().connections_silent.raise();
         }
@@ -197,7 +222,7 @@ async fn first_byte(
 }
 
 /// Performs the handshake, and serves the caller according to its role.
-async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
+async fn frames(ctx: &Arc<Ctx>, stream: Stream, since: Epoch, is_reserved: bool) {
     let from = stream.socket().peer_addr().map(|addr| addr.ip().to_canonical().to_string());
     let handshake = {
         let ctx = Arc::clone(ctx);
@@ -215,7 +240,9 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
     };
     let Greeted { frames, guest, place: _place, claim: _claim, pass, ended } = greeted;
     match guest.entry {
-        Entry::Client => session::serve(Arc::clone(ctx), frames, &guest, pass, ended).await,
+        Entry::Client => {
+            session::serve_since(Arc::clone(ctx), frames, since, &guest, pass, ended).await;
+        }
         Entry::Raft { node, dir } => until(ended, incoming::serve(ctx, frames, node, dir)).await,
         Entry::Short { node, of } => {
             if !ctx.shared.inbox.peer_event(PeerEvent::Short(node, of)) {

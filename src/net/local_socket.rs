@@ -15,9 +15,11 @@ use async_std::os::unix::net::{UnixListener, UnixStream};
 use async_std::task;
 use futures::future::try_join;
 use futures::io::copy;
+use futures::{AsyncReadExt, AsyncWriteExt};
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
 
+use crate::net::stalls::{Arrivals, Epoch};
 use crate::tasks;
 use crate::transport::local_auth;
 
@@ -25,6 +27,9 @@ pub const NAME: &str = "raftq.sock";
 
 /// Maximum concurrent connections. More are closed immediately.
 const CONNECTIONS_MAX: usize = 64;
+
+/// Maximum bytes per read.
+const READ_BYTES: usize = 8 << 10;
 
 /// Removes the socket file when dropped.
 #[derive(Debug)]
@@ -68,21 +73,22 @@ pub(crate) fn reachable(node: SocketAddr) -> SocketAddr {
 
 async fn serve(listener: UnixListener, node: SocketAddr) {
     let places = Arc::new(());
+    let mut arrivals = Arrivals::since(Epoch::current());
     loop {
-        match listener.accept().await {
-            Ok((caller, _)) => {
+        match arrivals.wait(|| listener.accept()).await {
+            (Ok((caller, _)), since) => {
                 // Another user may have connected between `bind` and `chmod`.
                 if is_ours(&caller) && Arc::strong_count(&places) <= CONNECTIONS_MAX {
                     let place = Arc::clone(&places);
                     tasks::spawn(async move {
-                        if let Err(error) = relay(&caller, node).await {
+                        if let Err(error) = relay(&caller, since, node).await {
                             log::debug!("a connection to the local socket failed: {error}");
                         }
                         drop(place);
                     });
                 }
             }
-            Err(error) => {
+            (Err(error), _) => {
                 log::debug!("cannot accept on the local socket: {error}");
                 task::sleep(std::time::Duration::from_millis(100)).await;
             }
@@ -96,12 +102,12 @@ fn is_ours(caller: &UnixStream) -> bool {
 }
 
 /// Copies bytes in both directions until both are closed.
-async fn relay(caller: &UnixStream, node: SocketAddr) -> io::Result<()> {
+async fn relay(caller: &UnixStream, since: Epoch, node: SocketAddr) -> io::Result<()> {
     let socket = TcpStream::connect(node).await?;
     socket.set_nodelay(true)?;
     let _proof = local_auth::prove(socket.local_addr()?, node);
     let there = async {
-        copy(caller, &mut &socket).await?;
+        copy_fresh(caller, since, &socket).await?;
         socket.shutdown(Shutdown::Write)
     };
     let back = async {
@@ -110,4 +116,25 @@ async fn relay(caller: &UnixStream, node: SocketAddr) -> io::Result<()> {
     };
     // An error in one direction ends the other.
     try_join(there, back).await.map(drop)
+}
+
+/// Copies the caller's input. Fails at input that waited during a stall, because the node's port
+/// would take it for new.
+async fn copy_fresh(caller: &UnixStream, since: Epoch, mut socket: &TcpStream) -> io::Result<()> {
+    let mut arrivals = Arrivals::since(since);
+    let read = || async move {
+        let (mut caller, mut chunk) = (caller, vec![0; READ_BYTES]);
+        let count = caller.read(&mut chunk).await?;
+        chunk.truncate(count);
+        io::Result::Ok(chunk)
+    };
+    loop {
+        let (chunk, epoch) = arrivals.wait(read).await;
+        let chunk = chunk?;
+        if chunk.is_empty() {
+            return Ok(());
+        }
+        epoch.check().map_err(|refusal| io::Error::other(refusal.message))?;
+        socket.write_all(&chunk).await?;
+    }
 }

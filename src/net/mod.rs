@@ -30,6 +30,7 @@ pub mod replica_queries;
 pub mod server;
 pub mod session;
 pub mod shared;
+pub(crate) mod stalls;
 pub mod text;
 pub mod tls;
 

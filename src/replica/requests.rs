@@ -141,7 +141,7 @@ impl<W> Replica<W> {
                 Reply::Health { status: Box::new(health.status), findings: health.findings }
             }),
             Request::ListLog { from, limit } => self.list_log(from, limit, waiter),
-            Request::TransferLeadership { to } => self.transfer(to, waiter),
+            Request::TransferLeadership { to } => self.transfer(to, waiter, arrived),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
             Request::HoldLevel { hold } => self.hold_level(hold, waiter, arrived),
             Request::ChangeKeys(change) => self.change_keys(change, waiter, arrived),
@@ -270,12 +270,8 @@ impl<W> Replica<W> {
         Some(waiter)
     }
 
-    fn transfer(&mut self, to: Option<NodeId>, waiter: W) {
-        if self.raft.role() != Role::Leader {
-            let refusal = self.not_leader();
-            self.refuse(waiter, refusal);
-            return;
-        }
+    fn transfer(&mut self, to: Option<NodeId>, waiter: W, arrived: Ticks) {
+        let Some(waiter) = self.admit(waiter, arrived) else { return };
         match self.raft.transfer(to.or_else(|| self.successor())) {
             Ok(to) => self.answer(waiter, Reply::Transferred { to }),
             Err(error) => {

@@ -11,13 +11,14 @@ use hyper::header::{
 };
 use hyper::{Method, StatusCode};
 
-use crate::client::client::{CallOptions, Client};
+use crate::client::client::{CallOptions, Client, Veto};
 use crate::jobs::access::Pass;
 use crate::net::auth::job_token::Attempt;
 use crate::net::auth::login;
 use crate::net::http::messages::{Admitted, Request, Response};
 use crate::net::permits::Places;
 use crate::net::shared::{Ctx, Site};
+use crate::net::stalls::Epoch;
 use crate::transport::tls::Connector;
 use crate::types::JobId;
 use crate::web::cluster::Cluster;
@@ -112,12 +113,19 @@ impl Site for Pages {
     }
 
     fn forward(&self, pass: &Arc<Pass>, request: Message) -> Option<BoxFuture<'static, Reply>> {
-        let client = self.site.client.with_pass(pass);
+        let client = self.site.client.relaying(pass, Arc::new(Epoch::current()));
         let forwarded = async move {
             let reply = client.call(request, CallOptions::timeout(FORWARD_TIMEOUT)).await;
             reply.unwrap_or_else(|error| Reply::Refused(Refusal::from(&error)))
         };
         Some(forwarded.boxed())
+    }
+}
+
+/// A write is not forwarded, or forwarded again, after a stall.
+impl Veto for Epoch {
+    fn refusal(&self) -> Option<Refusal> {
+        self.check().err()
     }
 }
 
@@ -138,6 +146,10 @@ fn secure(answer: &mut Response) {
 
 async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> Response {
     let Pages { site, backlog } = pages;
+    let epoch = request.extensions().get().copied().unwrap_or_else(Epoch::current);
+    if let Err(refusal) = epoch.check() {
+        return response::closing(response::refused(&refusal));
+    }
     #[cfg(feature = "tls")]
     if request.uri().path() == "/join" && request.method() == Method::POST {
         return join::answer(&ctx, request).await;
@@ -169,7 +181,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
     };
     let call = Call {
         ctx,
-        client: site.client.with_pass(&pass),
+        client: site.client.relaying(&pass, Arc::new(epoch)),
         pass,
         site,
         path: head.uri.path().to_owned(),

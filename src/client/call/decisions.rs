@@ -267,8 +267,8 @@ impl Call {
         self.back_off(cluster, Duration::ZERO, now);
     }
 
-    /// Ends the call because the nodes are rejecting the credentials. The outcome of an earlier
-    /// attempt may still be unknown.
+    /// Ends the call because the nodes are rejecting the credentials, or the request is withdrawn.
+    /// The outcome of an earlier attempt may still be unknown.
     pub(crate) fn rejected(&mut self, cluster: &Cluster, refusal: Refusal, now: Moment) -> Error {
         self.heard = LastAttempt::Refused(refusal);
         // The handshake was rejected, so the node did not receive the request.

@@ -1,7 +1,11 @@
 //! Drives a [`Call`] over the connections of a [`Pool`]. It also handles credentials, TLS failures
 //! and an unreachable leader.
 
+use std::fmt::Debug;
+use std::future::poll_fn;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use crate::client::call::decisions::{Call, Reached, Step, try_deadline};
@@ -31,8 +35,13 @@ const ELECTION_GRACE: Duration = Duration::from_millis(1500);
 /// definite failure.
 const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
-/// Sends a request, with retries. With `only`, no other node is tried. `may_forward` is false for a
-/// request that a node is already relaying, to prevent loops.
+/// Lets a node withdraw the writes that it relays for a caller.
+pub(crate) trait Veto: Debug + Send + Sync + RefUnwindSafe {
+    /// Returns the reason, from the moment at which no further write may be sent.
+    fn refusal(&self) -> Option<Refusal>;
+}
+
+/// Sends a request, with retries. With `only`, no other node is tried.
 ///
 /// Most calls succeed with one try on the open connection to the leader. The state for retries is
 /// several times larger than that of a try, so it is created only when it is needed.
@@ -40,7 +49,6 @@ pub(in crate::client) async fn call(
     pool: &Arc<Pool>,
     request: Arc<Request>,
     only: Option<Addr>,
-    may_forward: bool,
     deadline: Moment,
 ) -> Result<Reply, Error> {
     let began = clock::now();
@@ -50,7 +58,7 @@ pub(in crate::client) async fn call(
         // registered, but its jobs would never start.
         *pool.forwarding() = Forwarding::Disabled;
     }
-    let may_forward = may_forward && only.is_none() && !matches!(*request, Request::By { .. });
+    let may_forward = only.is_none() && !matches!(*request, Request::By { .. });
     let leader = (only.is_none() && began < deadline).then(|| pool.begin_call_to_leader());
     let Some(leader) = leader.flatten() else {
         let call = Call::new(request, only.clone(), &mut pool.cluster(), began, deadline);
@@ -77,6 +85,20 @@ pub(in crate::client) async fn call(
     retries.await
 }
 
+/// Like [`call`], for a request that a node relays. To prevent loops, no follower is asked to forward
+/// it again.
+pub(in crate::client) async fn relay(
+    pool: &Arc<Pool>,
+    request: Arc<Request>,
+    only: Option<Addr>,
+    veto: &dyn Veto,
+    deadline: Moment,
+) -> Result<Reply, Error> {
+    let (began, veto) = (clock::now(), request.is_change().then_some(veto));
+    let call = Call::new(request, only.clone(), &mut pool.cluster(), began, deadline);
+    Driver { veto, ..Driver::new(pool, call, only, false, began) }.run(began).await
+}
+
 /// Returns the route of a request that is not forwarded. A node does not merge the requests that it
 /// relays, because each of its callers counts separately towards the leader's limit.
 fn direct_route(may_forward: bool) -> Route {
@@ -95,6 +117,7 @@ struct Driver<'a> {
     unreached_leader: Option<LeaderHint>,
     /// The follower redirected a request instead of forwarding it, so it runs an older release.
     is_not_forwarded: bool,
+    veto: Option<&'a dyn Veto>,
 }
 
 impl<'a> Driver<'a> {
@@ -114,6 +137,7 @@ impl<'a> Driver<'a> {
             rejected_at: None,
             unreached_leader: None,
             is_not_forwarded: false,
+            veto: None,
         }
     }
 
@@ -121,6 +145,9 @@ impl<'a> Driver<'a> {
     async fn run(mut self, mut now: Moment) -> Result<Reply, Error> {
         let deadline = self.call.deadline();
         loop {
+            if let Some(refusal) = self.veto.and_then(Veto::refusal) {
+                return Err(self.call.rejected(&self.pool.cluster(), refusal, now));
+            }
             if self.pool.is_closed() {
                 self.call.closed();
             }
@@ -173,7 +200,19 @@ impl<'a> Driver<'a> {
         let forward =
             is_forwarding && needs_leader(&request) && pool.forwarding().next_request(now);
         let route = if forward { Route::Forwarded } else { direct_route(self.may_forward) };
-        let asked = connection.ask(&request, route, until).await;
+        let asked = {
+            let mut asking = std::pin::pin!(connection.ask(&request, route, until));
+            let (veto, mut was_sent) = (self.veto, false);
+            // The request may wait for a permit. Dropping the future withdraws an unsent request.
+            poll_fn(|cx| {
+                if veto.and_then(Veto::refusal).is_some() {
+                    return Poll::Ready(Asked::Late { was_sent });
+                }
+                was_sent = true;
+                asking.as_mut().poll(cx)
+            })
+            .await
+        };
         if let Some(result) = self.handle_outcome(&connection, asked) {
             return Some(result);
         }

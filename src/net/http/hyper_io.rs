@@ -4,8 +4,7 @@ use std::future::Future;
 use std::io;
 use std::net::Shutdown;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,7 @@ use bytes::Bytes;
 use futures::{AsyncRead, AsyncWrite};
 use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
 
+use crate::net::stalls::{Arrivals, Epoch};
 use crate::transport::stream::Stream;
 
 /// Maximum bytes per read.
@@ -25,6 +25,39 @@ const HALF_CLOSED_MAX: Duration = Duration::from_secs(2);
 
 type Pause = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// What a connection's socket and its request handler know about the current request.
+#[derive(Clone, Debug)]
+pub(super) struct Exchange(Arc<Mutex<Progress>>);
+
+#[derive(Debug)]
+struct Progress {
+    /// The epoch of the latest input.
+    epoch: Epoch,
+    /// Whether input has arrived since the last response.
+    has_input: bool,
+    /// Whether a request is waiting for its response.
+    is_answering: bool,
+}
+
+impl Exchange {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that the head of a request is complete, and returns the request's epoch.
+    pub(super) fn begin(&self) -> Epoch {
+        let mut progress = self.progress();
+        progress.is_answering = true;
+        progress.epoch
+    }
+
+    /// Records that the response is ready.
+    pub(super) fn end(&self) {
+        let mut progress = self.progress();
+        (progress.has_input, progress.is_answering) = (false, false);
+    }
+}
+
 /// A connection whose first bytes have already been read.
 pub(in crate::net) struct Socket {
     stream: Stream,
@@ -34,21 +67,42 @@ pub(in crate::net) struct Socket {
     patience: Duration,
     /// Set while a write is blocked.
     stalled: Option<Pause>,
-    /// Whether a request is waiting for its response.
-    answering: Arc<AtomicBool>,
+    arrivals: Arrivals,
+    exchange: Exchange,
     /// Set once the other end has closed its side.
     ending: Option<Pause>,
 }
 
 impl Socket {
-    pub(in crate::net) fn new(stream: Stream, received: Vec<u8>, patience: Duration) -> Self {
-        let answering = Arc::default();
-        Self { stream, received: received.into(), patience, stalled: None, answering, ending: None }
+    /// `epoch` is that of the bytes in `received`.
+    pub(super) fn new(stream: Stream, received: Vec<u8>, epoch: Epoch, patience: Duration) -> Self {
+        let progress = Progress { epoch, has_input: true, is_answering: false };
+        Self {
+            stream,
+            received: received.into(),
+            patience,
+            stalled: None,
+            arrivals: Arrivals::since(epoch),
+            exchange: Exchange(Arc::new(Mutex::new(progress))),
+            ending: None,
+        }
     }
 
-    /// Returns a shared flag. The caller sets the flag while a request awaits its response.
-    pub(super) fn answering(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.answering)
+    pub(super) fn exchange(&self) -> Exchange {
+        self.exchange.clone()
+    }
+
+    /// Reads from the stream, and records the epoch of the input.
+    fn poll_input(&mut self, cx: &mut Context<'_>, chunk: &mut [u8]) -> Poll<io::Result<usize>> {
+        let read_in = self.arrivals.begin_read(cx);
+        let read = Pin::new(&mut self.stream).poll_read(cx, chunk);
+        let mut progress = self.exchange.progress();
+        if read.is_ready() {
+            (progress.epoch, progress.has_input) = (self.arrivals.received(), true);
+        } else if !progress.has_input {
+            self.arrivals.found_empty(read_in);
+        }
+        read
     }
 }
 
@@ -66,8 +120,8 @@ impl Read for Socket {
         let mut chunk = [0; READ_BYTES];
         let room = into.remaining().min(READ_BYTES);
         let chunk = chunk.get_mut(..room).unwrap_or_default();
-        let count = ready!(Pin::new(&mut self.stream).poll_read(cx, chunk))?;
-        if count == 0 && (self.answering.load(Ordering::Relaxed) || self.stalled.is_some()) {
+        let count = ready!(self.poll_input(cx, chunk))?;
+        if count == 0 && (self.exchange.progress().is_answering || self.stalled.is_some()) {
             let pause = || -> Pause { Box::pin(task::sleep(HALF_CLOSED_MAX)) };
             ready!(self.ending.get_or_insert_with(pause).as_mut().poll(cx));
         }

@@ -7,7 +7,6 @@ pub mod messages;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -30,6 +29,7 @@ use crate::net::http::hyper_io::{Clock, Socket};
 use crate::net::http::messages::{Admitted, Request, Response, text, while_admitted};
 use crate::net::metrics::on_scrape;
 use crate::net::shared::{Ctx, Shared};
+use crate::net::stalls::Epoch;
 use crate::transport::stream::Stream;
 use crate::types::TICK_MS;
 use crate::wire::message::{Code, Refusal, Request as Message};
@@ -76,6 +76,18 @@ pub async fn serve(
     received: Vec<u8>,
     is_reserved: bool,
 ) {
+    serve_since(ctx, stream, Epoch::current(), caller, received, is_reserved).await;
+}
+
+/// Like [`serve`], for input that may have waited `since` an earlier epoch.
+pub(super) async fn serve_since(
+    ctx: &Arc<Ctx>,
+    stream: Stream,
+    since: Epoch,
+    caller: Caller,
+    received: Vec<u8>,
+    is_reserved: bool,
+) {
     let Some(place) = ctx.http.take() else {
         ctx.metrics().connections_refused.raise();
         return refuse(ctx, stream, "503 Service Unavailable", "too many connections").await;
@@ -84,15 +96,14 @@ pub async fn serve(
         return refuse(ctx, stream, "400 Bad Request", "this node speaks HTTP/1.1").await;
     }
     let mut last = stream.clone();
-    let socket = Socket::new(stream, received, ctx.config.patience.write);
-    let answering = socket.answering();
-    let service = service_fn(|request| {
-        let (ctx, answering) = (Arc::clone(ctx), Arc::clone(&answering));
-        let caller = caller.clone();
-        answering.store(true, Ordering::Relaxed);
+    let socket = Socket::new(stream, received, since, ctx.config.patience.write);
+    let exchange = socket.exchange();
+    let service = service_fn(|mut request: Request| {
+        let (ctx, exchange, caller) = (Arc::clone(ctx), exchange.clone(), caller.clone());
+        request.extensions_mut().insert(exchange.begin());
         async move {
             let answer = answer(ctx, request, caller, is_reserved).await;
-            answering.store(false, Ordering::Relaxed);
+            exchange.end();
             Ok::<_, Infallible>(answer)
         }
     });

@@ -10,6 +10,7 @@ use crate::jobs::access::Pass;
 use crate::net::inbox::ReplyTo;
 use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::shared::Ctx;
+use crate::net::stalls::Epoch;
 use crate::tasks;
 use crate::wire::message::{Refusal, Reply, Request};
 use crate::wire::output::ReadOutput;
@@ -43,19 +44,30 @@ fn shorten_wait(request: &mut Request) {
 /// Relays the requests of one session. A single task starts the requests in arrival order. The
 /// session's in-flight limit bounds the task's queue.
 #[derive(Debug, Default)]
-pub(super) struct Forwarder(Option<Sender<(Request, ReplyTo)>>);
+pub(super) struct Forwarder(Option<Sender<(Request, ReplyTo, Epoch)>>);
 
 impl Forwarder {
-    pub(super) fn send(&mut self, ctx: &Arc<Ctx>, pass: &Arc<Pass>, request: Request, to: ReplyTo) {
+    pub(super) fn send(
+        &mut self,
+        ctx: &Arc<Ctx>,
+        pass: &Arc<Pass>,
+        request: Request,
+        to: ReplyTo,
+        epoch: Epoch,
+    ) {
         let queue = self.0.get_or_insert_with(|| {
-            let (queue, requests) = channel::unbounded::<(Request, ReplyTo)>();
+            let (queue, requests) = channel::unbounded::<(Request, ReplyTo, Epoch)>();
             let (ctx, pass) = (Arc::clone(ctx), Arc::clone(pass));
-            tasks::spawn(requests.for_each_concurrent(None, move |(request, to)| {
-                to_leader(&ctx, &pass, request).map(|reply| to.answer(reply.into()))
+            tasks::spawn(requests.for_each_concurrent(None, move |(request, to, epoch)| {
+                let forwarded = match epoch.check() {
+                    Ok(()) => to_leader(&ctx, &pass, request),
+                    Err(refusal) => ready(Reply::Refused(refusal)).boxed(),
+                };
+                forwarded.map(|reply| to.answer(reply.into()))
             }));
             queue
         });
-        if queue.try_send((request, to)).is_err() {
+        if queue.try_send((request, to, epoch)).is_err() {
             log::debug!("a request was not forwarded: its session's task has ended");
         }
     }

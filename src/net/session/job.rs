@@ -3,10 +3,9 @@
 //! This code is separate from ordinary sessions, so that a command can make only the requests
 //! listed here.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
-
-use futures::StreamExt;
 
 use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::ReadInputs;
@@ -19,20 +18,39 @@ use crate::net::job_output;
 use crate::net::replica_queries;
 use crate::net::session::forward;
 use crate::net::shared::Ctx;
+use crate::net::stalls::Arrivals;
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
 use crate::wire::output::{ReadOutput, Source};
 use crate::wire::reads::Consistency;
 
 /// Serves requests one at a time until the client disconnects.
-pub(super) async fn serve(ctx: &Arc<Ctx>, mut frames: Frames, attempt: Attempt) {
-    while let Some(Ok(frame)) = frames.next().await {
+pub(super) async fn serve(
+    ctx: &Arc<Ctx>,
+    mut frames: Frames,
+    mut arrivals: Arrivals,
+    attempt: Attempt,
+) {
+    loop {
+        let next = poll_fn(|cx| {
+            let read_in = arrivals.begin_read(cx);
+            let next = connection::poll_next(&mut frames, cx);
+            if next.is_pending() && frames.read_buffer().is_empty() {
+                arrivals.found_empty(read_in);
+            }
+            next
+        });
+        let Ok(Some(frame)) = next.await else { return };
+        let epoch = arrivals.received();
         // A command that pipelines requests must not monopolize the thread.
         async_std::task::yield_now().await;
-        let reply = match Request::from_frame(&frame) {
-            Ok(request) => respond(ctx, attempt, request).await.unwrap_or_else(Reply::Refused),
-            Err(error) if error.is_skippable() => continue,
-            Err(error) => Reply::Refused(error.into()),
+        let reply = match (Request::from_frame(&frame), epoch.check()) {
+            (Ok(request @ Request::Ping), _) | (Ok(request), Ok(())) => {
+                respond(ctx, attempt, request).await.unwrap_or_else(Reply::Refused)
+            }
+            (Ok(_), Err(refusal)) => Reply::Refused(refusal),
+            (Err(error), _) if error.is_skippable() => continue,
+            (Err(error), _) => Reply::Refused(error.into()),
         };
         let frame = [reply.to_frame(frame.corr)];
         if connection::write(&mut frames, frame, ctx.config.patience.write).await.is_err() {

@@ -40,6 +40,7 @@ use crate::net::session::cost::{jobs_in, memory_of_answer, wait};
 use crate::net::session::direct_responses::Direct;
 use crate::net::session::in_flight::IN_FLIGHT_MAX;
 use crate::net::shared::{Ctx, Hold, ticks_in};
+use crate::net::stalls::{Arrivals, Epoch};
 use crate::replica::reads::from_image;
 use crate::replica::reads::point_in_time::Image;
 use crate::replica::view::{Answer, View};
@@ -94,8 +95,21 @@ pub async fn serve(
     pass: Arc<Pass>,
     ended: Option<BoxFuture<'static, ()>>,
 ) {
+    serve_since(ctx, frames, Epoch::current(), guest, pass, ended).await;
+}
+
+/// Like [`serve`], for input that may have waited `since` an earlier epoch.
+pub(super) async fn serve_since(
+    ctx: Arc<Ctx>,
+    frames: Frames,
+    since: Epoch,
+    guest: &Guest,
+    pass: Arc<Pass>,
+    ended: Option<BoxFuture<'static, ()>>,
+) {
+    let arrivals = Arrivals::since(since);
     if let Some(attempt) = Attempt::of(&pass) {
-        return job::serve(&ctx, frames, attempt).await;
+        return job::serve(&ctx, frames, arrivals, attempt).await;
     }
     ctx.metrics().sessions_open.raise();
     let (sender, answers) = channel::unbounded();
@@ -124,6 +138,7 @@ pub async fn serve(
     };
     let reader = Reader {
         frames,
+        arrivals,
         direct,
         answers,
         draining: Box::pin(drained(ctx.stop.draining())),
@@ -160,6 +175,8 @@ enum End {
 #[derive(Debug, Default)]
 struct Turn {
     frames: Vec<Frame>,
+    /// The epoch of the first frame, which is the oldest.
+    epoch: Option<Epoch>,
     answers: Vec<(u32, Answer)>,
     nodes: Option<Frame>,
     /// A per-turn limit was reached, so more input may be ready.
@@ -169,6 +186,7 @@ struct Turn {
 /// A session's event sources.
 struct Reader {
     frames: Frames,
+    arrivals: Arrivals,
     direct: Arc<Direct>,
     answers: Receiver<(u32, Answer)>,
     draining: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -228,12 +246,13 @@ impl Reader {
     }
 
     fn poll_frames(&mut self, cx: &mut Context<'_>, turn: &mut Turn) {
-        let mut bytes = 0;
+        let (read_in, mut bytes) = (self.arrivals.begin_read(cx), 0);
         while turn.frames.len() < FRAMES_PER_TURN && bytes < BYTES_PER_TURN {
             match connection::poll_next(&mut self.frames, cx) {
                 Poll::Ready(Ok(Some(frame))) => {
                     bytes += frame.wire_bytes();
                     turn.frames.push(frame);
+                    turn.epoch.get_or_insert_with(|| self.arrivals.received());
                 }
                 Poll::Ready(Err(error)) => {
                     self.end = Some(End::Broken(error));
@@ -243,7 +262,12 @@ impl Reader {
                     self.end = Some(End::Closed);
                     return;
                 }
-                Poll::Pending => break,
+                Poll::Pending => {
+                    if self.frames.read_buffer().is_empty() {
+                        self.arrivals.found_empty(read_in);
+                    }
+                    break;
+                }
             }
         }
         turn.is_full |= turn.frames.len() == FRAMES_PER_TURN || bytes >= BYTES_PER_TURN;
@@ -371,8 +395,10 @@ impl Session {
         for (number, answer) in turn.answers {
             self.answered(number, answer);
         }
-        if !turn.frames.is_empty() {
+        if let Some(epoch) = turn.epoch {
+            // The clock is read first, so that the deadline covers a stall after the check.
             let arrived = (self.ctx.shared.clock)();
+            let fresh = epoch.check().map(|()| epoch);
             let view = self.ctx.shared.view.load();
             let count = u64::try_from(turn.frames.len()).unwrap_or(u64::MAX);
             self.ctx.metrics().frames_received.add(count);
@@ -380,7 +406,7 @@ impl Session {
             self.frames_left = turn.frames.len();
             for frame in turn.frames {
                 self.frames_left -= 1;
-                self.take(&frame, &view, arrived);
+                self.take(&frame, &view, arrived, &fresh);
             }
             self.share_submits(arrived);
         }
@@ -454,7 +480,7 @@ impl Session {
     }
 
     /// Handles one frame: responds to it, relays it, or passes it to the Raft thread.
-    fn take(&mut self, frame: &Frame, view: &View, arrived: Ticks) {
+    fn take(&mut self, frame: &Frame, view: &View, arrived: Ticks, fresh: &Result<Epoch, Refusal>) {
         let request = match Request::from_frame(frame) {
             Ok(request) => request,
             Err(error) if error.is_skippable() => return,
@@ -464,7 +490,8 @@ impl Session {
         if request == Request::Ping {
             return self.reply(frame.corr, &Reply::Pong);
         }
-        if let Err(refusal) = self.accept(request, frame, view, arrived) {
+        let accept = |epoch| self.accept(request, frame, view, arrived, epoch);
+        if let Err(refusal) = fresh.clone().and_then(accept) {
             self.refuse(frame.corr, refusal);
         }
     }
@@ -475,6 +502,7 @@ impl Session {
         frame: &Frame,
         view: &View,
         arrived: Ticks,
+        epoch: Epoch,
     ) -> Result<(), Refusal> {
         let Authorized { request, credential, is_own } = authorize(&self.pass, request)?;
         self.ctx.metrics().submits.add(jobs_in(&request));
@@ -488,7 +516,7 @@ impl Session {
         let number = self.track(&request, frame, arrived)?;
         let reply = self.reply_to(number).with_credential(credential).with_proposal(proposal);
         if is_relayed {
-            self.forwarder.send(&self.ctx, &self.pass, request, reply);
+            self.forwarder.send(&self.ctx, &self.pass, request, reply, epoch);
         } else {
             self.dispatch(request, reply, arrived);
         }

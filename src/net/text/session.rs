@@ -1,11 +1,13 @@
 //! Serves a text-mode connection, and closes it promptly once a piped client is done.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_std::task::yield_now;
-use futures::{AsyncReadExt, AsyncWriteExt};
+use futures::{AsyncRead, AsyncWriteExt};
 
 use crate::jobs::access::{Right, Secret};
 use crate::net::auth::Caller;
@@ -14,6 +16,7 @@ use crate::net::connection::{linger, within};
 use crate::net::http;
 use crate::net::protocol_detection;
 use crate::net::shared::Ctx;
+use crate::net::stalls::{Arrivals, Epoch};
 use crate::net::text::command::{self, Command};
 use crate::net::text::lines::{self, LINE_BYTES_MAX, Next};
 use crate::net::text::responses;
@@ -34,6 +37,9 @@ struct Dialogue<'a> {
     ctx: &'a Arc<Ctx>,
     stream: Stream,
     received: Vec<u8>,
+    arrivals: Arrivals,
+    /// The epoch of the bytes in `received`.
+    epoch: Epoch,
     is_eof: bool,
     is_shell: bool,
     /// True if a person is typing. The connection then stays open as in `shell` mode, but shows no
@@ -63,16 +69,19 @@ enum Protocol {
 /// Serves a text or HTTP connection. If `is_reserved` is true, the node is full and HTTP is limited
 /// to the monitoring endpoints.
 pub async fn serve(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
-    serve_dialogue(Dialogue::new(ctx, stream), is_reserved).await;
+    serve_since(ctx, stream, Epoch::current(), false, is_reserved).await;
 }
 
-/// Like [`serve`], but for a person typing at a terminal.
-pub(in crate::net) async fn serve_typed(ctx: &Arc<Ctx>, stream: Stream) {
-    serve_dialogue(Dialogue { is_typed: true, ..Dialogue::new(ctx, stream) }, false).await;
-}
-
-async fn serve_dialogue(mut dialogue: Dialogue<'_>, is_reserved: bool) {
-    let ctx = dialogue.ctx;
+/// Like [`serve`], for input that may have waited `since` an earlier epoch. `is_typed` means that a
+/// person is typing at a terminal.
+pub(in crate::net) async fn serve_since(
+    ctx: &Arc<Ctx>,
+    stream: Stream,
+    since: Epoch,
+    is_typed: bool,
+    is_reserved: bool,
+) {
+    let mut dialogue = Dialogue { is_typed, ..Dialogue::new(ctx, stream, since) };
     let place = ctx.text.take();
     let spoken = match place {
         Some(_) => dialogue.run().await,
@@ -80,14 +89,15 @@ async fn serve_dialogue(mut dialogue: Dialogue<'_>, is_reserved: bool) {
     };
     if let Some(first) = log_end(spoken) {
         drop(place);
-        http::serve(ctx, dialogue.stream, dialogue.caller, first, is_reserved).await;
+        let Dialogue { stream, epoch, caller, .. } = dialogue;
+        http::serve_since(ctx, stream, epoch, caller, first, is_reserved).await;
     }
 }
 
 /// Rejects a connection in its own protocol, text or HTTP. Waits up to `patience` for the first
 /// line, and as long again for the client to close.
 pub async fn refuse(ctx: &Arc<Ctx>, stream: Stream, why: &str, patience: Duration) {
-    let mut dialogue = Dialogue::new(ctx, stream);
+    let mut dialogue = Dialogue::new(ctx, stream, Epoch::current());
     if log_end(dialogue.reject(why, patience).await).is_some() {
         ctx.metrics().connections_refused.raise();
         http::refuse(ctx, dialogue.stream, "503 Service Unavailable", why).await;
@@ -107,10 +117,22 @@ fn log_end(ended: io::Result<Protocol>) -> Option<Vec<u8>> {
 }
 
 impl<'a> Dialogue<'a> {
-    fn new(ctx: &'a Arc<Ctx>, stream: Stream) -> Self {
+    fn new(ctx: &'a Arc<Ctx>, stream: Stream, epoch: Epoch) -> Self {
         let (caller, received) = (ctx.shared.auth.identify(&stream), Vec::new());
         let (is_eof, is_shell, lines, token) = (false, false, 0, None);
-        Self { ctx, stream, received, is_eof, is_shell, is_typed: false, lines, caller, token }
+        Self {
+            ctx,
+            stream,
+            received,
+            arrivals: Arrivals::since(epoch),
+            epoch,
+            is_eof,
+            is_shell,
+            is_typed: false,
+            lines,
+            caller,
+            token,
+        }
     }
 
     async fn reject(&mut self, why: &str, patience: Duration) -> io::Result<Protocol> {
@@ -194,8 +216,11 @@ impl<'a> Dialogue<'a> {
         Ok(if self.lines < LINES_MAX { After::Go } else { After::End })
     }
 
-    /// Authorizes a command. Most commands reveal data from all queues.
+    /// Decides whether to serve a command. Most commands reveal data from all queues.
     async fn check(&mut self, command: &Command) -> Result<(), Refusal> {
+        if !matches!(command, Command::Quit) {
+            self.epoch.check()?;
+        }
         let token =
             if let Command::Auth(token) = command { Some(token) } else { self.token.as_ref() };
         if command.needs() == Right::Any && !matches!(command, Command::Auth(_)) {
@@ -298,7 +323,16 @@ impl<'a> Dialogue<'a> {
 
     async fn read(&mut self) -> io::Result<()> {
         let mut chunk = [0; 2048];
-        let count = self.stream.read(&mut chunk).await?;
+        let count = poll_fn(|cx| {
+            let read_in = self.arrivals.begin_read(cx);
+            let read = Pin::new(&mut self.stream).poll_read(cx, &mut chunk);
+            if read.is_pending() && self.received.is_empty() {
+                self.arrivals.found_empty(read_in);
+            }
+            read
+        })
+        .await?;
+        self.epoch = self.arrivals.received();
         self.is_eof = count == 0;
         self.received.extend_from_slice(chunk.get(..count).unwrap_or_default());
         Ok(())

@@ -21,5 +21,6 @@ mod repair;
 mod retention;
 mod service;
 mod specification;
+mod stalls;
 mod tokens;
 mod watching;

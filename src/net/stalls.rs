@@ -1,0 +1,224 @@
+//! Refuses the requests that waited while this process stood still.
+//!
+//! The caller of such a request has probably given up and repeated it on another node, so applying
+//! it now could undo newer writes. A request's deadline does not prevent that, because it starts
+//! when the request is read, and the kernel does not tell when the request arrived.
+//!
+//! Each stall therefore starts a new [`Epoch`]. A request belongs to the epoch in which its socket
+//! was last found empty, and may be served or forwarded only during that epoch. A request that has
+//! reached the Raft thread's channels has a deadline, which the replica checks.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use async_std::channel::{self, Receiver, Sender};
+use futures::StreamExt;
+use futures::future::{Either, select};
+
+use crate::types::{TICK_MS, Ticks};
+use crate::wire::message::Refusal;
+use crate::{clock, tasks};
+
+/// A longer pause is a stall. It equals the time that a request has to commit.
+const STALL_TICKS: u64 = 5_000 / TICK_MS;
+
+/// How often the socket threads prove that they are running.
+const PULSE: Duration = Duration::from_millis(250);
+
+/// A sender whose window was full has more old requests, which follow once the socket is read. An
+/// empty socket therefore proves nothing for this long after the first old request.
+const SETTLE_TICKS: u64 = 100 / TICK_MS;
+
+/// The suggested retry delay, which exceeds [`SETTLE_TICKS`].
+const RETRY_MS: u64 = 150;
+
+/// A stall concerns the whole process, as do the threads that serve the sockets.
+static STALLS: LazyLock<Stalls> = LazyLock::new(|| {
+    tasks::spawn(async {
+        loop {
+            tasks::sleep(PULSE).await;
+            STALLS.pulse(clock::ticks());
+        }
+    });
+    Stalls::new(clock::ticks())
+});
+
+/// The time between two stalls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Epoch(u64);
+
+impl Epoch {
+    pub(crate) fn current() -> Self {
+        STALLS.epoch(clock::ticks())
+    }
+
+    /// Fails if the node has stalled since this epoch.
+    pub(crate) fn check(self) -> Result<(), Refusal> {
+        if self == Self::current() {
+            return Ok(());
+        }
+        let text = "this node stalled for over 5 s while the request waited, so the request was \
+                    not served: retry, or use another node";
+        Err(Refusal { retry_after_ms: Some(RETRY_MS), ..Refusal::unavailable(text) })
+    }
+}
+
+/// Counts the stalls.
+#[derive(Debug)]
+struct Stalls {
+    count: AtomicU64,
+    /// When the process was last known to run.
+    ran_at: AtomicU64,
+    /// This channel carries no messages. A stall closes and replaces it.
+    resumed: Mutex<(Sender<()>, Receiver<()>)>,
+}
+
+impl Stalls {
+    fn new(now: Ticks) -> Self {
+        let resumed = Mutex::new(channel::bounded(1));
+        Self { count: AtomicU64::new(0), ran_at: AtomicU64::new(now.0), resumed }
+    }
+
+    fn resumed(&self) -> MutexGuard<'_, (Sender<()>, Receiver<()>)> {
+        self.resumed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Any caller may notice a stall, because any thread may be the first to run after it.
+    fn epoch(&self, now: Ticks) -> Epoch {
+        let pause = || now.0.saturating_sub(self.ran_at.load(Ordering::SeqCst));
+        if pause() > STALL_TICKS {
+            let mut resumed = self.resumed();
+            let ticks = pause();
+            if ticks > STALL_TICKS {
+                // In this order, a thread that sees no pause also sees the new count.
+                self.count.fetch_add(1, Ordering::SeqCst);
+                self.ran_at.fetch_max(now.0, Ordering::SeqCst);
+                *resumed = channel::bounded(1);
+                drop(resumed);
+                log::warn!(
+                    "this node stalled for {} s, and rejects the requests that waited meanwhile",
+                    ticks * TICK_MS / 1000
+                );
+            }
+        }
+        Epoch(self.count.load(Ordering::SeqCst))
+    }
+
+    fn pulse(&self, now: Ticks) {
+        self.epoch(now);
+        self.ran_at.fetch_max(now.0, Ordering::SeqCst);
+    }
+}
+
+/// Tracks the earliest epoch in which the input of one socket can have arrived.
+#[derive(Debug)]
+pub(super) struct Arrivals {
+    /// The epoch in which the socket was last found empty.
+    since: Epoch,
+    settling: Option<Settling>,
+    /// Wakes an idle connection after a stall, so that it finds its socket empty.
+    resumed: Receiver<()>,
+}
+
+/// Input from the epoch `old` was first read in the epoch `found_in`, and more may follow.
+#[derive(Clone, Copy, Debug)]
+struct Settling {
+    old: Epoch,
+    found_in: Epoch,
+    until: Ticks,
+}
+
+impl Arrivals {
+    pub(super) fn since(since: Epoch) -> Self {
+        Self { since, settling: None, resumed: STALLS.resumed().1.clone() }
+    }
+
+    /// Call this before a read, and pass the result to [`Self::found_empty`]. The next stall wakes
+    /// the task.
+    pub(super) fn begin_read(&mut self, cx: &mut Context<'_>) -> Epoch {
+        while self.resumed.poll_next_unpin(cx).is_ready() {
+            self.resumed = STALLS.resumed().1.clone();
+        }
+        Epoch::current()
+    }
+
+    /// Records that a read found no input, and that no part of a request is buffered.
+    pub(super) fn found_empty(&mut self, read_in: Epoch) {
+        self.since = read_in;
+    }
+
+    /// Returns the epoch of the input that was just read.
+    pub(super) fn received(&mut self) -> Epoch {
+        self.received_at(Epoch::current(), clock::ticks())
+    }
+
+    fn received_at(&mut self, current: Epoch, now: Ticks) -> Epoch {
+        if self.since != current && self.settling.is_none_or(|it| it.found_in != current) {
+            let until = Ticks(now.0 + SETTLE_TICKS);
+            self.settling = Some(Settling { old: self.since, found_in: current, until });
+        }
+        if let Some(settling) = self.settling.filter(|it| now < it.until) {
+            self.since = settling.old;
+        }
+        self.since
+    }
+
+    /// Waits for input, and returns it with its epoch. `read` must try the socket when its future
+    /// is first polled. After a stall, the future is dropped and created again.
+    pub(super) async fn wait<F: Future>(&mut self, read: impl Fn() -> F) -> (F::Output, Epoch) {
+        loop {
+            let read_in = std::future::poll_fn(|cx| Poll::Ready(self.begin_read(cx))).await;
+            let mut reading = pin!(read());
+            if let Poll::Ready(input) = futures::poll!(reading.as_mut()) {
+                return (input, self.since);
+            }
+            self.found_empty(read_in);
+            if let Either::Left((input, _)) = select(reading, self.resumed.next()).await {
+                return (input, self.since);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_pause_above_five_seconds_is_a_stall() {
+        let stalls = Stalls::new(Ticks(1000));
+        let resumed = stalls.resumed().1.clone();
+        stalls.pulse(Ticks(1500));
+        assert_eq!(stalls.epoch(Ticks(2000)), Epoch(0));
+        assert!(!resumed.is_closed());
+        assert_eq!(stalls.epoch(Ticks(2001)), Epoch(1), "it is noticed before the next pulse");
+        assert!(resumed.is_closed());
+        stalls.pulse(Ticks(2002));
+        assert_eq!(stalls.epoch(Ticks(1999)), Epoch(1), "a thread may have an older reading");
+    }
+
+    fn arrivals() -> Arrivals {
+        Arrivals { since: Epoch(0), settling: None, resumed: channel::bounded(1).1 }
+    }
+
+    #[test]
+    fn input_is_new_at_once_if_the_socket_was_idle() {
+        let mut arrivals = arrivals();
+        arrivals.found_empty(Epoch(1));
+        assert_eq!(arrivals.received_at(Epoch(1), Ticks(0)), Epoch(1));
+    }
+
+    #[test]
+    fn input_that_follows_old_input_closely_is_old_too() {
+        let mut arrivals = arrivals();
+        assert_eq!(arrivals.received_at(Epoch(1), Ticks(0)), Epoch(0));
+        arrivals.found_empty(Epoch(1));
+        assert_eq!(arrivals.received_at(Epoch(1), Ticks(SETTLE_TICKS - 1)), Epoch(0));
+        assert_eq!(arrivals.received_at(Epoch(1), Ticks(900)), Epoch(0), "it has not paused");
+        arrivals.found_empty(Epoch(1));
+        assert_eq!(arrivals.received_at(Epoch(1), Ticks(901)), Epoch(1));
+    }
+}
