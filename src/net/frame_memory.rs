@@ -81,6 +81,12 @@ impl Decoder for GuardedCodec {
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let frame = self.codec.decode(buffer)?;
+        // The buffer would otherwise keep the frame's allocation, uncounted, until the client leaves.
+        if self.budget.is_some()
+            && frame.as_ref().is_some_and(|it| it.body.len() > PARTIAL_FREE_BYTES)
+        {
+            *buffer = BytesMut::from(&**buffer);
+        }
         self.count(buffer.len())?;
         Ok(frame)
     }
@@ -121,6 +127,17 @@ mod tests {
         assert_eq!(taken, [true, true, true, false]);
         drop(codecs);
         assert_eq!(budget.held(), 0);
+    }
+
+    #[test]
+    fn buffer_does_not_keep_the_memory_of_a_large_frame() {
+        let mut codec = GuardedCodec::new(BODY_BYTES_MAX, Budget::new(0));
+        let mut buffer = BytesMut::new();
+        codec.encode(Frame::new(0x10, 1, vec![0; 1 << 20].into()), &mut buffer).unwrap();
+        buffer.extend_from_slice(b"next");
+        drop(codec.decode(&mut buffer).unwrap().unwrap());
+        assert_eq!(&buffer[..], b"next");
+        assert!(!buffer.try_reclaim(PARTIAL_FREE_BYTES));
     }
 
     #[test]

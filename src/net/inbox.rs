@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
 use crate::jobs::access::TokenId;
 use crate::jobs::job::NewJob;
+use crate::net::shared::Hold;
 use crate::queue::machine::Machine;
 use crate::raft::effects::Offer;
 use crate::raft::message::SnapshotMeta;
@@ -76,6 +77,8 @@ pub struct ReplyTo {
     /// The session does not own this guard, because a proposal stays pending after its client
     /// disconnects.
     proposal: Option<PendingProposal>,
+    /// The memory of a large request, for the same reason.
+    memory: Option<Arc<Hold>>,
 }
 
 /// A guard that counts one proposal towards [`PROPOSALS_MAX`] until the guard is dropped.
@@ -117,7 +120,7 @@ impl ReplyTo {
 
     #[must_use]
     pub fn new(back: Arc<Back>, corr: u32) -> Self {
-        Self { back, corr, credential: None, proposal: None }
+        Self { back, corr, credential: None, proposal: None, memory: None }
     }
 
     /// Sets the caller's credential, which the replica then checks.
@@ -130,6 +133,16 @@ impl ReplyTo {
         Self { proposal, ..self }
     }
 
+    /// Keeps a request's memory reserved until the response is sent.
+    pub(super) fn with_memory(self, memory: Option<Arc<Hold>>) -> Self {
+        Self { memory, ..self }
+    }
+
+    fn release(&mut self) {
+        self.proposal.take();
+        self.memory.take();
+    }
+
     pub(crate) fn credential(&self) -> Option<TokenId> {
         self.credential
     }
@@ -137,7 +150,7 @@ impl ReplyTo {
     /// Passes the response to the session, or drops it if the session is gone.
     pub fn answer(mut self, answer: Answer) {
         // Free the slot first, because the client may submit again as soon as it has the response.
-        self.proposal = None;
+        self.release();
         if let Err(refused) = self.back.session.try_send((self.corr, answer)) {
             log::debug!("dropped a response (session closed: {})", refused.is_closed());
         }
@@ -145,7 +158,7 @@ impl ReplyTo {
 
     /// Delivers the responses of one turn. A small number of responses takes the fast path.
     pub fn answer_all(mut answers: Vec<(Self, Answer)>) {
-        answers.iter_mut().for_each(|(to, _)| to.proposal = None);
+        answers.iter_mut().for_each(|(to, _)| to.release());
         let are_few = answers.len() <= ANSWERS_DIRECT_MAX;
         let mut answers = answers.into_iter();
         while let Some((first, _)) = answers.as_slice().first() {

@@ -22,7 +22,7 @@ use crate::net::peer::outgoing;
 use crate::net::peer::outgoing::PeerQueue;
 use crate::net::peer::shortage;
 use crate::net::peer::target::{Target, Wanted};
-use crate::net::shared::{Ctx, Lane, NetConfig, Shared, Verdict};
+use crate::net::shared::{BudgetSizes, Ctx, Lane, NetConfig, Shared, Verdict};
 use crate::replica::membership::routes::Route;
 use crate::replica::view::View;
 use crate::tasks;
@@ -65,6 +65,16 @@ pub fn start(config: NetConfig, shared: Arc<Shared>) -> io::Result<Net> {
 
 /// Like [`start`], with a custom name resolver.
 pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
+    start_within(config, shared, names, BudgetSizes::within(None))
+}
+
+/// Like [`start_with`], for a node with limited memory.
+pub(crate) fn start_within(
+    config: NetConfig,
+    shared: Arc<Shared>,
+    names: Names,
+    sizes: BudgetSizes,
+) -> io::Result<Net> {
     executors::start()?;
     let (first, mut others) = connection::listen_all(&config.listen)?;
     let local_addr = first.local_addr()?;
@@ -79,7 +89,7 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
             Err(error) => log::warn!("local callers must use a token or raftq.sock: {error}"),
         }
     }
-    let ctx = Arc::new(Ctx::new(config, shared, names));
+    let ctx = Arc::new(Ctx::within(config, shared, names, sizes));
     let (alive, ended) = channel::bounded(1);
     for bound in std::iter::once(first).chain(others) {
         bound.set_nonblocking(true)?;

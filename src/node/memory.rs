@@ -1,4 +1,4 @@
-//! Measures the memory limit and free memory of the host and of this process's cgroups.
+//! Measures the memory limit and free memory of the host, this process and its cgroups.
 //!
 //! A cgroup's limit applies to all its descendants, so every visible ancestor is checked. In a
 //! container, the visible root is often the container's own cgroup.
@@ -48,6 +48,13 @@ const GROUPS_MAX: usize = 16;
 
 /// Lists this process's cgroups (`cgroups(7)`).
 const OWN_GROUPS: &str = "proc/self/cgroup";
+
+/// The resource limits that make an allocation fail, as `/proc/self/limits` names them.
+const RESOURCE_LIMITS: [&str; 2] = ["Max data size", "Max address space"];
+
+/// Those limits count mapped memory, of which the allocator and the threads' stacks leave a part
+/// untouched. 1/4 of such a limit is therefore never counted as free.
+const UNTOUCHED_PART: u64 = 4;
 
 /// The cgroup version, which determines the file names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,15 +126,34 @@ impl Lookout {
     /// Returns the limit that has the least free memory, or `None` if the system reports no limit.
     #[must_use]
     pub fn look(&self) -> Option<Memory> {
-        let groups = self.groups.iter().filter_map(|(version, group)| read_cgroup(*version, group));
-        self.machine().into_iter().chain(groups).min_by_key(|memory| memory.free_bytes)
+        self.limits().min_by_key(|memory| memory.free_bytes)
     }
 
     /// Returns the lowest limit, regardless of its free memory.
     #[must_use]
     pub fn lowest(&self) -> Option<Memory> {
+        self.limits().min_by_key(|memory| memory.limit_bytes)
+    }
+
+    fn limits(&self) -> impl Iterator<Item = Memory> {
         let groups = self.groups.iter().filter_map(|(version, group)| read_cgroup(*version, group));
-        self.machine().into_iter().chain(groups).min_by_key(|memory| memory.limit_bytes)
+        self.machine().into_iter().chain(self.process()).chain(groups)
+    }
+
+    /// Returns the lower of `ulimit -d` and `ulimit -v`. The mapped size does not show the use,
+    /// because the allocator maps a large range at once and never unmaps it.
+    fn process(&self) -> Option<Memory> {
+        let limits = fs::read_to_string(self.root.join("proc/self/limits")).ok()?;
+        let soft_limit = |name: &str| {
+            let values = limits.lines().find_map(|line| line.strip_prefix(name))?;
+            values.split_whitespace().next()?.parse::<u64>().ok()
+        };
+        let limit_bytes = RESOURCE_LIMITS.into_iter().filter_map(soft_limit).min()?;
+        let status = fs::read_to_string(self.root.join("proc/self/status")).ok()?;
+        let used_kib = figure(&status, "RssAnon:")? + figure(&status, "VmSwap:").unwrap_or(0);
+        let usable = limit_bytes - limit_bytes / UNTOUCHED_PART;
+        let free_bytes = usable.saturating_sub(used_kib.saturating_mul(1024));
+        Some(Memory { limit_bytes, free_bytes, bound: Bound::Machine })
     }
 
     fn machine(&self) -> Option<Memory> {

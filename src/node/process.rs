@@ -22,7 +22,9 @@ use crate::net::local_socket::LocalSocket;
 use crate::net::metrics::Metrics;
 use crate::net::output_source::Outputs;
 use crate::net::server::{self, Net};
-use crate::net::shared::{Info, Leaders, NetConfig, Patience, Shared, Verdict, ViewCell};
+use crate::net::shared::{
+    BudgetSizes, Info, Leaders, NetConfig, Patience, Shared, Verdict, ViewCell,
+};
 use crate::net::tls::{CA, CERTIFICATE};
 use crate::node::certificates;
 use crate::node::config::Config;
@@ -49,6 +51,7 @@ use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
 use crate::storage::threads::{Event, Opened, Storage, open};
 use crate::tasks::block_on;
+use crate::transport::dns::Names;
 use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
 use crate::worker::equipment::{Equipment, EquipmentArgs};
@@ -305,9 +308,7 @@ impl Node {
             auth,
             tls,
         });
-        let net_config = net_config(&config, &place, dir, connections_max);
-        let net =
-            Arc::new(server::start(net_config, Arc::clone(&shared)).map_err(|e| e.to_string())?);
+        let net = start_net(net_config(&config, &place, dir, connections_max), &shared, &lookout)?;
         config.backups.start(net.ctx())?;
         site.start_sampling(net.ctx());
         let (control, control_out) = bounded(8);
@@ -564,6 +565,16 @@ fn auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
     let job_tokens = other_user(config).map(|_| JobTokens::new()).transpose();
     let job_tokens = job_tokens.map_err(|error| format!("cannot read /dev/urandom: {error}"))?;
     Ok(Auth::starting(trust, requires_token, job_tokens))
+}
+
+fn start_net(
+    config: NetConfig,
+    shared: &Arc<Shared>,
+    lookout: &Lookout,
+) -> Result<Arc<Net>, String> {
+    let sizes = BudgetSizes::within(lookout.lowest().map(|memory| memory.limit_bytes));
+    let net = server::start_within(config, Arc::clone(shared), Names::default(), sizes);
+    net.map(Arc::new).map_err(|error| error.to_string())
 }
 
 fn net_config(config: &Config, place: &Place, dir: DirId, connections_max: usize) -> NetConfig {

@@ -27,11 +27,13 @@ pub(super) async fn answer(ctx: &Ctx, request: Request) -> Response {
         return text(StatusCode::NOT_FOUND, "this node has no certificates\n");
     };
     let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
-    let body = timeout(ctx.config.patience.frame, body).await;
-    let asked = body
-        .ok()
-        .and_then(Result::ok)
-        .and_then(|body| serde_json::from_slice::<Asked>(&body.to_bytes()).ok());
+    let Ok(body) = timeout(ctx.config.patience.frame, body).await else {
+        return text(
+            StatusCode::REQUEST_TIMEOUT,
+            "the certificate request did not arrive in time\n",
+        );
+    };
+    let asked = body.ok().and_then(|body| serde_json::from_slice::<Asked>(&body.to_bytes()).ok());
     let Some(asked) = asked else {
         return text(StatusCode::BAD_REQUEST, "invalid certificate request\n");
     };

@@ -12,7 +12,7 @@ use hyper::header::HeaderMap;
 use serde::de::DeserializeOwned;
 
 use crate::client::client::{CallOptions, Client, REQUEST_TIMEOUT};
-use crate::format::input_limits::{self, VALUES_MAX};
+use crate::format::input_limits;
 use crate::format::values;
 use crate::jobs::access::Pass;
 use crate::net::replica_queries;
@@ -20,6 +20,7 @@ use crate::net::shared::{Budget, Ctx, Hold};
 use crate::tasks::spawn_blocking;
 use crate::types::{Index, JobId};
 use crate::web::query::Query;
+use crate::web::response;
 use crate::web::state::Inner;
 use crate::wire::message::{Refusal, Reply, Request};
 use crate::wire::rights;
@@ -61,15 +62,29 @@ const PARSERS_MAX: usize = 2;
 static PARSERS: LazyLock<(Sender<()>, Receiver<()>)> =
     LazyLock::new(|| channel::bounded(PARSERS_MAX));
 
-/// Maximum JSON values in all long lists of jobs that are in progress. A parsed value takes about
-/// 60 bytes.
-const PARSED_VALUES_MAX: usize = 1_000_000;
+/// The approximate memory of one parsed JSON value.
+const VALUE_BYTES: usize = 64;
 
-static PARSED_VALUES: LazyLock<Budget> = LazyLock::new(|| Budget::new(PARSED_VALUES_MAX));
+/// A body up to this size is not counted, and neither is a parsed form up to the second size. A
+/// worker's heartbeats therefore get through while large requests are rejected.
+const FREE_BODY_BYTES: usize = 16 << 10;
+const FREE_PARSED_BYTES: usize = 64 << 10;
 
-/// Reserves a request's values. A single job always fits, and a list above the limit runs alone.
-fn hold_values(values: usize) -> Option<Hold> {
-    PARSED_VALUES.hold(values.saturating_sub(VALUES_MAX).min(PARSED_VALUES_MAX))
+/// Returns how much of the budget HTTP may use. The rest is for frames, which include the requests
+/// that are forwarded to this node.
+fn share_of(budget: &Budget) -> usize {
+    budget.bytes_max() / 4 * 3
+}
+
+/// Reserves the memory of a parsed form. One that exceeds half of the share is served without
+/// another of its kind.
+fn hold_parsed(budget: &Budget, bytes: usize) -> Result<Hold, Refusal> {
+    if bytes / 2 > budget.bytes_max() {
+        let text = "the request needs more memory than this node has for it: send it in parts";
+        return Err(Refusal::invalid(text));
+    }
+    let counted = if bytes > FREE_PARSED_BYTES { bytes.min(share_of(budget) / 2 + 1) } else { 0 };
+    budget.hold_below(counted, share_of(budget)).ok_or_else(busy)
 }
 
 /// A permit to parse a large body.
@@ -125,7 +140,7 @@ impl Call {
             return Err(too_long());
         }
         let declared = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let (ctx, holds, mut whole) = (&self.ctx, &mut self.holds, Vec::new());
+        let (budget, holds, mut whole) = (&self.ctx.bytes_partial, &mut self.holds, Vec::new());
         let read = async move {
             while let Some(frame) = body.frame().await {
                 let broke = |error| Refusal::invalid(format!("cannot read the body: {error}"));
@@ -137,17 +152,25 @@ impl Call {
                 // Reserve per growth of the buffer, because a body may arrive one byte at a time.
                 if needed > whole.capacity() {
                     let capacity = (2 * needed).min(declared.unwrap_or(BODY_BYTES_MAX)).max(needed);
-                    holds.push(
-                        ctx.bytes_partial.hold(capacity - whole.capacity()).ok_or_else(busy)?,
-                    );
+                    let counted = capacity.saturating_sub(whole.capacity().max(FREE_BODY_BYTES));
+                    holds.push(budget.hold_below(counted, share_of(budget)).ok_or_else(busy)?);
                     whole.reserve_exact(capacity - whole.len());
                 }
                 whole.extend_from_slice(&data);
             }
             Ok(Bytes::from(whole))
         };
-        let late = Refusal::invalid("the body did not arrive in time");
-        async_std::future::timeout(self.ctx.config.patience.frame, read).await.unwrap_or(Err(late))
+        let read = async_std::future::timeout(self.ctx.config.patience.frame, read).await;
+        read.unwrap_or_else(|_late| Err(response::slow_body()))
+    }
+
+    /// Reserves memory for what was built from the body, until the response.
+    pub(in crate::web) fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let budget = &self.ctx.bytes_partial;
+        // A request must fit once it is the only one.
+        let left = share_of(budget).saturating_sub(self.holds.iter().map(Hold::bytes).sum());
+        self.holds.push(hold_parsed(budget, bytes.min(left))?);
+        Ok(())
     }
 
     /// Parses the body as a JSON object. An empty body counts as `{}`.
@@ -160,6 +183,7 @@ impl Call {
         &mut self,
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
+        let budget = self.ctx.bytes_partial.clone();
         let parsed = self.parse(move |body| {
             let invalid = |why: String| Refusal::invalid(format!("invalid body: {why}"));
             // serde would assign the items of a list to the fields of a struct.
@@ -167,7 +191,7 @@ impl Call {
                 return Err(invalid("expected a JSON object, not a list".into()));
             }
             let values = input_limits::check(body).map_err(invalid)?.min(body.len() / 2);
-            let hold = hold_values(values).ok_or_else(busy)?;
+            let hold = hold_parsed(&budget, values * VALUE_BYTES)?;
             let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
             Ok((parser(body).map_err(|error| invalid(error.to_string()))?, hold))
         });
@@ -248,9 +272,21 @@ mod tests {
 
     #[test]
     fn dense_list_of_jobs_runs_alone() {
-        for values in [9000 * 153, BODY_BYTES_MAX / 2] {
-            let _first = hold_values(values).unwrap();
-            assert!(hold_values(values).is_none() && hold_values(VALUES_MAX).is_some());
+        let budget = Budget::new(128 << 20);
+        for bytes in [9000 * 153 * VALUE_BYTES, BODY_BYTES_MAX / 2 * VALUE_BYTES] {
+            let _first = hold_parsed(&budget, bytes).unwrap();
+            assert!(hold_parsed(&budget, bytes).is_err_and(|refusal| refusal.is_retryable()));
+            assert!(hold_parsed(&budget, input_limits::VALUES_MAX * VALUE_BYTES).is_ok());
         }
+    }
+
+    #[test]
+    fn full_budget_admits_small_requests_and_frames() {
+        let budget = Budget::new(24 << 20);
+        let _bodies = budget.hold(share_of(&budget)).unwrap();
+        assert!(hold_parsed(&budget, FREE_PARSED_BYTES).is_ok());
+        assert!(hold_parsed(&budget, FREE_PARSED_BYTES + 1).is_err());
+        assert!(budget.hold(crate::wire::frame::BODY_BYTES_MAX).is_some());
+        assert!(hold_parsed(&budget, 49 << 20).is_err_and(|refusal| !refusal.is_retryable()));
     }
 }

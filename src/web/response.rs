@@ -76,6 +76,13 @@ pub(super) struct RefusalShape<'a> {
     incarnation: Option<Number>,
 }
 
+const SLOW_BODY: &str = "the body did not arrive in time, so nothing was done: retry";
+
+/// The error for a body that took too long. Its status is 408.
+pub(super) fn slow_body() -> Refusal {
+    Refusal::new(Code::DeadlineExceeded, SLOW_BODY)
+}
+
 #[must_use]
 pub fn status(refusal: &Refusal) -> StatusCode {
     match refusal.code {
@@ -83,6 +90,7 @@ pub fn status(refusal: &Refusal) -> StatusCode {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::FailedPrecondition | Code::StaleFence => StatusCode::CONFLICT,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::DeadlineExceeded if refusal.message == SLOW_BODY => StatusCode::REQUEST_TIMEOUT,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable | Code::NotLeader if refusal.unknown => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable | Code::NotLeader => StatusCode::SERVICE_UNAVAILABLE,

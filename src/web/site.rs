@@ -16,6 +16,7 @@ use crate::jobs::access::Pass;
 use crate::net::auth::job_token::Attempt;
 use crate::net::auth::login;
 use crate::net::http::messages::{Admitted, Request, Response};
+use crate::net::http::unsent;
 use crate::net::permits::Places;
 use crate::net::shared::{Ctx, Site};
 use crate::net::stalls::Epoch;
@@ -103,9 +104,11 @@ impl Pages {
 impl Site for Pages {
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response> {
         let is_api = request.uri().path().starts_with(API);
-        let pages = self.clone();
+        let (pages, is_read, budget) = (self.clone(), is_read(&request), ctx.bytes_listed.clone());
         async move {
-            let mut answer = serve(ctx, pages, request, is_api).await;
+            let answer =
+                unsent::counted(serve(ctx, pages, request, is_api).await, &budget, is_read);
+            let mut answer = answer.unwrap_or_else(|refusal| response::refused(&refusal));
             secure(&mut answer);
             answer
         }
@@ -127,6 +130,12 @@ impl Veto for Epoch {
     fn refusal(&self) -> Option<Refusal> {
         self.check().err()
     }
+}
+
+/// Returns whether a request changes nothing, so that its response may be discarded.
+fn is_read(request: &Request) -> bool {
+    let path = request.uri().path();
+    request.method().is_safe() || path.ends_with(":wait") || path.ends_with(":reserve")
 }
 
 /// Adds the security headers.

@@ -1,9 +1,11 @@
 //! Oversized bodies for every route in the OpenAPI description, on a node with 512 MiB of memory.
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 use std::{fs, thread};
 
+use raftq::wire::message::{Reply, Request};
 use serde_json::{Value, json};
 
 use crate::exclusive;
@@ -11,6 +13,7 @@ use crate::support::certificates::{Process, assert_contains, exits};
 use crate::support::harness::{ALLOW_HUGE_PAGES, Cluster, until};
 use crate::support::http::{self, Answer};
 use crate::support::probe::{add_token, wait_listening};
+use crate::support::raw::{Guest, any_frame, dial, encoded};
 
 const MEMORY_BYTES: usize = 512 << 20;
 const CONCURRENT: usize = 16;
@@ -25,11 +28,15 @@ struct CappedNode {
 
 impl CappedNode {
     fn start() -> Self {
+        Self::with_memory(MEMORY_BYTES)
+    }
+
+    fn with_memory(bytes: usize) -> Self {
         let mut cluster = Cluster::start("oversized", 1, &["--slots", "0"]);
         cluster.kill(1);
         let node = cluster.node_command(1);
         let mut capped = Command::new("prlimit");
-        capped.arg(format!("--data={MEMORY_BYTES}")).arg(node.get_program()).args(node.get_args());
+        capped.arg(format!("--data={bytes}")).arg(node.get_program()).args(node.get_args());
         capped.env_remove(ALLOW_HUGE_PAGES).stdin(Stdio::null());
         capped.stderr(fs::File::create(cluster.dir().join("node1.log")).unwrap());
         let process = Process(capped.spawn().unwrap());
@@ -183,6 +190,69 @@ fn dense_lists_of_jobs_share_a_budget() {
     let job = format!(r#"{{"command":{}}}"#, list(r#""a""#, 20_000));
     let body = format!(r#"{{"jobs":{}}}"#, list(&job, VALUE_BYTES));
     node.assert_rejected("POST", "/api/v1/jobs:batch", &[body], &[400, 429]);
+    node.assert_up();
+}
+
+/// No request is complete before all of them have been sent, so they cannot take turns.
+#[test]
+fn concurrent_valid_bodies_get_429() {
+    let _machine = exclusive::machine();
+    let node = CappedNode::with_memory(1 << 30);
+    let job = json!({"payload": "x".repeat(600_000)}).to_string();
+    let body = format!(r#"{{"jobs":[{}]}}"#, vec![job; 10].join(","));
+    let head = "POST /api/v1/jobs:batch HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
+    let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    let (most, last) = request.as_bytes().split_at(request.len() - 1);
+    let mut streams: Vec<_> = (0..160).map(|_| dial(node.cluster.addr(1))).collect();
+    thread::scope(|scope| {
+        for stream in &mut streams {
+            scope.spawn(move || stream.write_all(most).unwrap());
+        }
+    });
+    assert_eq!(node.send("POST", "/api/v1/jobs", r#"{"payload":"small"}"#).status, 201);
+    streams.iter_mut().for_each(|stream| stream.write_all(last).unwrap());
+    let statuses = streams.into_iter().map(|mut stream| {
+        let mut answer = Vec::new();
+        stream.read_to_end(&mut answer).unwrap();
+        http::parse(&answer).0.status
+    });
+    assert_eq!(statuses.collect::<BTreeSet<_>>(), BTreeSet::from([200, 429]));
+    node.assert_up();
+}
+
+#[test]
+fn idle_connections_do_not_keep_the_memory_of_their_frames() {
+    let _machine = exclusive::machine();
+    let node = CappedNode::start();
+    let frame = encoded(&any_frame(Request::ListWorkers.kind(), 0, 0, 1, vec![0xc1; 4 << 20]));
+    let connect = |_| {
+        let mut guest = Guest::client(node.cluster.addr(1));
+        guest.stream.write_all(&frame).unwrap();
+        assert!(matches!(guest.reply(), Some((1, Reply::Refused(_)))));
+        guest
+    };
+    let _idle: Vec<Guest> = (0..MEMORY_BYTES / frame.len() + 1).map(connect).collect();
+    node.assert_up();
+}
+
+#[test]
+fn unread_responses_share_a_budget() {
+    let _machine = exclusive::machine();
+    let node = CappedNode::start();
+    let job = json!({"payload": "\u{1}".repeat(1 << 20)}).to_string();
+    let id = node.send("POST", "/api/v1/jobs", &job).json()["id"].as_str().unwrap().to_owned();
+    let get = |_| {
+        let (mut stream, mut start) = (dial(node.cluster.addr(1)), [0; 12]);
+        write!(stream, "GET /api/v1/jobs/{id} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        stream.read_exact(&mut start).unwrap();
+        (stream, start)
+    };
+    let mut unread = Vec::new();
+    let is_rejected = (0..64).map(get).any(|(stream, start)| {
+        unread.push(stream);
+        &start == b"HTTP/1.1 429"
+    });
+    assert!(is_rejected);
     node.assert_up();
 }
 

@@ -117,6 +117,17 @@ fn cgroup_v1_files_are_read() {
 }
 
 #[test]
+fn resource_limit_of_the_process_counts() {
+    let limits = "Max data size             536870912            unlimited            bytes\n\
+                  Max stack size            8388608              unlimited            bytes\n\
+                  Max address space         unlimited            unlimited            bytes\n";
+    let played = Played::new("rlimit")
+        .write("proc/self/limits", limits)
+        .write("proc/self/status", "VmData:\t 500000 kB\nRssAnon:\t 86016 kB\n");
+    assert_eq!(played.look(), memory(Bound::Machine, 512, 300));
+}
+
+#[test]
 fn oversized_load_aborts_with_required_memory() {
     let (before, now) = (memory(Bound::Group, 64, 60), memory(Bound::Group, 64, 1));
     assert_eq!(check_load(&before, &memory(Bound::Group, 64, 3), 50, 100), Ok(()));

@@ -3,15 +3,18 @@
 
 mod hyper_io;
 pub mod messages;
+pub(crate) mod unsent;
 
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::{Either, select};
 use futures::{AsyncWriteExt, FutureExt};
+use hyper::body::Body;
 use hyper::header::{
     ALLOW, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue,
     RETRY_AFTER, WWW_AUTHENTICATE,
@@ -28,7 +31,7 @@ use crate::net::connection::{linger, within};
 use crate::net::http::hyper_io::{Clock, Socket};
 use crate::net::http::messages::{Admitted, Request, Response, text, while_admitted};
 use crate::net::metrics::on_scrape;
-use crate::net::shared::{Ctx, Shared};
+use crate::net::shared::{Ctx, Patience, Shared};
 use crate::net::stalls::Epoch;
 use crate::transport::stream::Stream;
 use crate::types::TICK_MS;
@@ -98,11 +101,23 @@ pub(super) async fn serve_since(
     let mut last = stream.clone();
     let socket = Socket::new(stream, received, since, ctx.config.patience.write);
     let exchange = socket.exchange();
+    let is_still_sending = &AtomicBool::new(false);
     let service = service_fn(|mut request: Request| {
         let (ctx, exchange, caller) = (Arc::clone(ctx), exchange.clone(), caller.clone());
         request.extensions_mut().insert(exchange.begin());
         async move {
-            let answer = answer(ctx, request, caller, is_reserved).await;
+            let is_large =
+                request.body().size_hint().upper().is_none_or(|it| it > HEAD_BYTES_MAX as u64);
+            let mut answer = answer(ctx, request, caller, is_reserved).await;
+            let is_deferred = matches!(
+                answer.status(),
+                StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+            );
+            is_still_sending.store(is_large && is_deferred, Ordering::Relaxed);
+            if is_large && is_deferred || answer.status() == StatusCode::REQUEST_TIMEOUT {
+                answer.headers_mut().remove(KEEP_ALIVE);
+                answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
             exchange.end();
             Ok::<_, Infallible>(answer)
         }
@@ -127,7 +142,10 @@ pub(super) async fn serve_since(
         log::debug!("an HTTP connection ended: {error}");
     }
     drop(place);
-    linger(&mut last, ctx.config.patience.linger).await;
+    // Many clients read the response only after they have sent the whole body. If the connection
+    // closed earlier, they would not learn that they may retry.
+    let Patience { frame, linger: briefly, .. } = ctx.config.patience;
+    linger(&mut last, if is_still_sending.load(Ordering::Relaxed) { frame } else { briefly }).await;
 }
 
 /// Rejects a connection with a short response, without reading its requests.

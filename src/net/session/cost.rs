@@ -4,30 +4,44 @@ use std::time::Duration;
 
 use crate::jobs::job::NewJob;
 use crate::net::job_output;
+use crate::net::session::admission::full;
 use crate::net::shared::{Ctx, Hold};
-use crate::wire::message::{LIST_JOBS_MAX, Request};
+use crate::wire::message::{LIST_JOBS_MAX, Refusal, Request};
 
 /// Approximate memory of one job in a list.
 const LISTED_JOB_BYTES: usize = 256;
 
-/// Reserves a submit's memory until its response is sent. Other requests must succeed even when
-/// submits are rejected. Those requests are small, or are bounded by their own lanes.
-pub(super) fn hold(ctx: &Ctx, request: &Request, bytes: usize) -> Option<Hold> {
+/// A request up to this size is small. The lanes bound the memory of small requests.
+pub(super) const SMALL_BYTES: usize = 64 << 10;
+
+/// Reserves a request's memory. Reports and other requests must succeed even when submits are
+/// rejected, so small ones are not counted, and large ones may use the budget twice.
+pub(super) fn hold(ctx: &Ctx, request: &Request, bytes: usize) -> Result<Hold, Refusal> {
+    let budget = &ctx.bytes_in_flight;
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these carry jobs or large answers")]
-    let counted = match request.plain() {
-        Request::SubmitJob(job) => bytes.max(job.memory()),
+    let submitted = match request.plain() {
+        Request::SubmitJob(job) => job.memory(),
         Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => {
-            bytes.max(jobs.iter().map(NewJob::memory).sum())
+            jobs.iter().map(NewJob::memory).sum()
         }
         // The client may not read, so reserve the memory until the response is sent.
-        read if reads_output(read) => return ctx.bytes_listed.hold(job_output::PIECE_BYTES),
-        _ => 0,
+        read if reads_output(read) => {
+            let hold = ctx.bytes_listed.hold(job_output::PIECE_BYTES);
+            return hold.ok_or_else(|| full("this node is already sending too much job output"));
+        }
+        _ => {
+            let counted = if bytes > SMALL_BYTES { bytes } else { 0 };
+            let hold = budget.hold_below(counted, 2 * budget.bytes_max());
+            return hold.ok_or_else(|| full("too many large requests are pending on this node"));
+        }
     };
-    ctx.bytes_in_flight.hold(counted)
+    // A submit that exceeds the budget is served alone.
+    let hold = budget.hold(bytes.max(submitted).min(budget.bytes_max()));
+    hold.ok_or_else(|| full("the pending submits on this node have reached their size limit"))
 }
 
 /// Returns whether the response to a request is a job's output.
-pub(super) fn reads_output(request: &Request) -> bool {
+fn reads_output(request: &Request) -> bool {
     matches!(
         request.plain(),
         Request::ReadOutput(_)

@@ -133,6 +133,7 @@ pub(super) async fn serve_since(
         questions: VecDeque::new(),
         reading: BTreeMap::new(),
         out: Vec::new(),
+        out_holds: Vec::new(),
         back,
         ctx: Arc::clone(&ctx),
     };
@@ -321,6 +322,8 @@ struct Session {
     reading: BTreeMap<u32, Hold>,
     /// Responses to write at the end of the turn.
     out: Vec<Frame>,
+    /// The memory reserved for those responses.
+    out_holds: Vec<Hold>,
     back: Arc<Back>,
 }
 
@@ -362,6 +365,7 @@ impl Session {
                 // Update the counter before the client can see a response, as the fast path does.
                 let count = u64::try_from(self.out.len()).unwrap_or(u64::MAX);
                 self.ctx.metrics().frames_sent.add(count);
+                let bytes: usize = self.out.iter().map(Frame::wire_bytes).sum();
                 let written =
                     connection::write(&mut reader.frames, self.out.drain(..), write_patience).await;
                 if let Err(error) = written {
@@ -372,8 +376,13 @@ impl Session {
                     }
                     return Some(format!("cannot write: {error}"));
                 }
+                // The buffer would otherwise keep its size, uncounted, until the client leaves.
+                if bytes > connection::WRITE_BYTES {
+                    drop(std::mem::take(reader.frames.write_buffer_mut()));
+                }
                 self.direct.end_write();
             }
+            self.out_holds.clear();
             match reader.end {
                 Some(end) if is_over || self.direct.in_flight().is_empty() || is_gone(&end) => {
                     connection::linger_frames(reader.frames, self.ctx.config.patience.linger).await;
@@ -513,8 +522,8 @@ impl Session {
             }
             Err(refusal) => return Err(refusal),
         };
-        let number = self.track(&request, frame, arrived)?;
-        let reply = self.reply_to(number).with_credential(credential).with_proposal(proposal);
+        let reply = self.track(&request, frame, arrived)?;
+        let reply = reply.with_credential(credential).with_proposal(proposal);
         if is_relayed {
             self.forwarder.send(&self.ctx, &self.pass, request, reply, epoch);
         } else {
@@ -523,15 +532,11 @@ impl Session {
         Ok(())
     }
 
-    /// Counts a request against the in-flight limits, and returns its internal number.
-    fn track(&self, request: &Request, frame: &Frame, arrived: Ticks) -> Result<u32, Refusal> {
-        let hold = cost::hold(&self.ctx, request, frame.body.len()).ok_or_else(|| {
-            admission::full(if cost::reads_output(request) {
-                "this node is already sending too much job output"
-            } else {
-                "the pending submits on this node have reached their size limit"
-            })
-        })?;
+    /// Counts a request against the in-flight limits, and returns where its response goes.
+    fn track(&self, request: &Request, frame: &Frame, arrived: Ticks) -> Result<ReplyTo, Refusal> {
+        let mut hold = cost::hold(&self.ctx, request, frame.body.len())?;
+        // A large request keeps its memory in a lane, even after a timeout or a disconnect.
+        let lasting = (hold.bytes() > cost::SMALL_BYTES).then(|| Arc::new(hold.take()));
         // Every response that may still come holds a reference to `back`.
         if self.back.session.len() + Arc::strong_count(&self.back) > ANSWERS_MAX {
             let message = "too many requests on this connection timed out and are still running";
@@ -540,9 +545,10 @@ impl Session {
         let deadline =
             Ticks(arrived.0 + ticks_in(self.ctx.config.patience.request + wait(request)));
         let number = self.direct.in_flight().begin(frame.corr, request.is_change(), deadline, hold);
-        number.ok_or_else(|| {
+        let number = number.ok_or_else(|| {
             admission::full(&format!("{IN_FLIGHT_MAX} requests are in flight on this connection"))
-        })
+        })?;
+        Ok(self.reply_to(number).with_memory(lasting))
     }
 
     fn dispatch(&mut self, request: Request, reply: ReplyTo, arrived: Ticks) {
@@ -630,7 +636,8 @@ impl Session {
             Some(corr) => self.reply(corr, &rights::shown(&self.pass, reply)),
             None => self.ctx.metrics().answers_late.raise(),
         }
-        if self.reading.remove(&number).is_some() {
+        if let Some(hold) = self.reading.remove(&number) {
+            self.out_holds.push(hold);
             self.read_images();
         }
     }
@@ -650,7 +657,7 @@ impl Session {
             let payloads = question.image.payload_bytes(&question.request);
             let bytes = match memory_of_answer(&question.request).saturating_add(payloads) {
                 bytes if bytes < LIST_FREE_BYTES => 0,
-                bytes => bytes,
+                bytes => bytes.min(self.ctx.bytes_listed.bytes_max()),
             };
             let Some(hold) = self.ctx.bytes_listed.hold(bytes) else {
                 let message =

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Maximum bytes of partial frames across all client connections. A connection that needs more is
-/// closed with `RESOURCE_EXHAUSTED`.
+/// Maximum bytes of partial frames and HTTP bodies across all client connections. A connection that
+/// needs more for a frame is closed with `RESOURCE_EXHAUSTED`.
 pub const PARTIAL_BYTES_MAX: usize = 1 << 30;
 
 /// Maximum memory of submits awaiting a response, across all connections. Further submits get
@@ -15,6 +15,39 @@ pub const SUBMIT_BYTES_MAX: usize = 256 << 20;
 /// `RESOURCE_EXHAUSTED`. If a client stops reading, its memory stays reserved until it is
 /// disconnected.
 pub const LISTED_BYTES_MAX: usize = 256 << 20;
+
+/// Each budget is 1/16 of the node's memory, up to the limits above.
+const MEMORY_PART: usize = 16;
+
+/// The smallest budget, which holds a few of the largest frames or one of the largest HTTP bodies.
+const BYTES_MIN: usize = 24 << 20;
+
+/// Incoming requests get this much if it is at most 1/4 of the memory, because a caller has to
+/// send a rejected request again.
+const PARTIAL_BYTES_WANTED: usize = 128 << 20;
+const PARTIAL_PART_MAX: usize = 4;
+
+/// The sizes of a node's budgets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BudgetSizes {
+    pub(super) partial_bytes: usize,
+    pub(super) submit_bytes: usize,
+    pub(super) listed_bytes: usize,
+}
+
+impl BudgetSizes {
+    /// Returns the sizes for a node with this much memory. `None` means that there is no limit.
+    pub(crate) fn within(memory_bytes: Option<u64>) -> Self {
+        let memory = memory_bytes.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
+        let part = (memory / MEMORY_PART).max(BYTES_MIN);
+        let wanted = PARTIAL_BYTES_WANTED.min(memory / PARTIAL_PART_MAX);
+        Self {
+            partial_bytes: part.max(wanted).min(PARTIAL_BYTES_MAX),
+            submit_bytes: part.min(SUBMIT_BYTES_MAX),
+            listed_bytes: part.min(LISTED_BYTES_MAX),
+        }
+    }
+}
 
 /// A shared memory limit.
 #[derive(Clone, Debug)]
@@ -39,9 +72,19 @@ impl Budget {
     /// Reserves bytes, or returns `None` if they exceed the budget. Zero bytes always fit.
     #[must_use]
     pub fn hold(&self, bytes: usize) -> Option<Hold> {
+        self.hold_below(bytes, self.bytes_max)
+    }
+
+    /// Like [`Self::hold`], with another limit on the total. A lower limit leaves room for other
+    /// users of the budget, and a higher one takes precedence over them.
+    pub(crate) fn hold_below(&self, bytes: usize, bytes_max: usize) -> Option<Hold> {
         let before = self.held.fetch_add(bytes, Ordering::Relaxed);
         let hold = Hold { held: Arc::clone(&self.held), bytes };
-        (bytes == 0 || before.saturating_add(bytes) <= self.bytes_max).then_some(hold)
+        (bytes == 0 || before.saturating_add(bytes) <= bytes_max).then_some(hold)
+    }
+
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.bytes_max
     }
 
     #[must_use]
@@ -55,10 +98,33 @@ impl Hold {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
+
+    /// Moves the reserved bytes to a new reservation.
+    pub(crate) fn take(&mut self) -> Self {
+        Self { held: Arc::clone(&self.held), bytes: std::mem::take(&mut self.bytes) }
+    }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
         self.held.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn budgets_follow_the_memory_limit() {
+        let mebibytes = |memory: Option<u64>| {
+            let sizes = BudgetSizes::within(memory.map(|it| it << 20));
+            [sizes.partial_bytes, sizes.submit_bytes, sizes.listed_bytes].map(|it| it >> 20)
+        };
+        assert_eq!(mebibytes(Some(64)), [24, 24, 24]);
+        assert_eq!(mebibytes(Some(256)), [64, 24, 24]);
+        assert_eq!(mebibytes(Some(1024)), [128, 64, 64]);
+        assert_eq!(mebibytes(Some(8192)), [512, 256, 256]);
+        assert_eq!(mebibytes(None), [1024, 256, 256]);
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
+pub(crate) use budget::BudgetSizes;
 pub use budget::{Budget, Hold, LISTED_BYTES_MAX, PARTIAL_BYTES_MAX, SUBMIT_BYTES_MAX};
 pub use config::{NetConfig, Patience, ticks_in};
 pub use connection_limits::{
@@ -128,11 +129,11 @@ pub struct Ctx {
     pub images: Readers,
     /// Slots for requests that wait for job output.
     pub followers: Places,
-    /// Bytes of submits awaiting a response.
+    /// Bytes of submits and other large requests awaiting a response.
     pub bytes_in_flight: Budget,
     /// Memory of large unsent responses.
     pub bytes_listed: Budget,
-    /// Bytes of clients' partial frames.
+    /// Bytes of clients' partial frames, and of HTTP bodies and their parsed forms.
     pub bytes_partial: Budget,
     /// Rate-limits log lines about rejected callers.
     pub turned_away: Sparing,
@@ -146,6 +147,15 @@ pub struct Ctx {
 impl Ctx {
     #[must_use]
     pub fn new(config: NetConfig, shared: Arc<Shared>, names: Names) -> Self {
+        Self::within(config, shared, names, BudgetSizes::within(None))
+    }
+
+    pub(super) fn within(
+        config: NetConfig,
+        shared: Arc<Shared>,
+        names: Names,
+        sizes: BudgetSizes,
+    ) -> Self {
         Self {
             names,
             connections: Places::new(config.connections_max.saturating_add(RESERVE)),
@@ -155,9 +165,9 @@ impl Ctx {
             http: Places::new(HTTP_CONNECTIONS_MAX),
             images: Readers::default(),
             followers: Places::new(FOLLOWERS_MAX),
-            bytes_in_flight: Budget::new(SUBMIT_BYTES_MAX),
-            bytes_listed: Budget::new(LISTED_BYTES_MAX),
-            bytes_partial: Budget::new(PARTIAL_BYTES_MAX),
+            bytes_in_flight: Budget::new(sizes.submit_bytes),
+            bytes_listed: Budget::new(sizes.listed_bytes),
+            bytes_partial: Budget::new(sizes.partial_bytes),
             turned_away: Sparing::default(),
             lanes: Lanes::default(),
             copies: Copies::default(),

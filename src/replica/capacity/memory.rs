@@ -43,7 +43,7 @@ pub enum Scarce {
 /// The source of a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bound {
-    /// The host's total memory.
+    /// The host's total memory, or a resource limit of the process.
     Machine,
     /// The control group of the process, or one of its ancestors.
     Group,
@@ -76,7 +76,7 @@ impl fmt::Display for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mebibytes = self.limit_bytes >> 20;
         match self.bound {
-            Bound::Machine => write!(f, "the machine's {mebibytes} MiB of memory"),
+            Bound::Machine => write!(f, "the {mebibytes} MiB that the machine gives this process"),
             Bound::Group => write!(f, "the control group's memory limit of {mebibytes} MiB"),
         }
     }

@@ -109,15 +109,19 @@ pub(super) struct SubmitResults {
     warning: Option<String>,
 }
 
+/// The approximate memory of a job in a list, with its options and its result.
+const JOB_BYTES: usize = 1 << 10;
+
 /// Maximum number of different needs that are checked for a warning.
 const CHECKS_MAX: usize = 16;
 
 pub(super) async fn submit(
-    call: Call,
+    mut call: Call,
     body: WithPayloads<BatchBody>,
 ) -> Result<Json<SubmitResults>, Refusal> {
     call.query.end()?;
     let BatchBody { jobs, atomic } = body.0;
+    call.reserve(jobs.len() * JOB_BYTES)?;
     let mut new = Vec::with_capacity(jobs.len());
     for (at, asked) in (0..).zip(jobs) {
         new.push(jobs::job(asked, None).map_err(|refusal| {

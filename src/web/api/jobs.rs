@@ -265,6 +265,7 @@ async fn submit(
     let wait = call.query.by("wait", values::duration)?.or(wait_in_body);
     call.query.end()?;
     let job = job(asked, id)?;
+    call.reserve(job.memory())?;
     let check = Request::checking_needs(&job);
     let submitted = call.client().submit(job).await?;
     let warning = first_warning(&call, check).await;

@@ -84,8 +84,8 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Result<Value, String> {
 fn refusal(schemas: &mut Schemas) -> Value {
     let schema = schemas.response(SchemaGenerator::subschema_for::<RefusalShape<'_>>);
     json!({
-        "description": "The request failed. After 429 or 503, it had no effect and can be retried. \
-            After 504, its outcome is unknown.",
+        "description": "The request failed. After 408, 429 or 503, it had no effect and can be \
+            retried. After 504, its outcome is unknown.",
         "headers": {
             "Retry-After": header("integer", "With 429 and 503: the seconds to wait."),
             "WWW-Authenticate": header("string", "With 401: `Bearer`."),

@@ -1,12 +1,16 @@
 //! The HTTP monitoring endpoints. Bytes after a request are never read as a text command.
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
+use raftq::net::shared::Patience;
 use raftq::types::Ticks;
+use raftq::web::site::{Pages, SiteConfig};
 
+use crate::support::http;
 use crate::support::net_client::{connect, exchange, rest};
-use crate::support::net_node::Node;
+use crate::support::net_node::{Node, Plan};
 
 fn get(node: &Node, request: &str) -> String {
     String::from_utf8(exchange(node.addr, request.as_bytes())).unwrap()
@@ -135,5 +139,18 @@ fn a_whole_url_is_taken_two_hosts_are_not_and_every_answer_has_a_date() {
             answer.lines().any(|line| line.starts_with("Date: ") && line.ends_with(" GMT")),
             "{answer}"
         );
+    }
+}
+
+#[test]
+fn slow_body_gets_408() {
+    let site = Pages::new(SiteConfig::of(&["127.0.0.1:1".into()], &[])).unwrap();
+    let patience = Patience { frame: Duration::from_millis(100), ..Plan::default().patience };
+    let node = Plan { patience, site: Some(Arc::new(site)), ..Plan::default() }.start();
+    for path in ["/api/v1/jobs", "/api/v1/jobs:cancel", "/do"] {
+        let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n");
+        let request = format!("{head}Content-Type: application/json\r\n\r\n{{");
+        let (answer, _) = http::parse(&http::send(&node.addr.to_string(), request.as_bytes()));
+        assert_eq!((answer.status, answer.header("connection")), (408, Some("close")), "{path}");
     }
 }

@@ -1,0 +1,88 @@
+//! Counts a large response towards the node's budget until it has been sent.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Frame, SizeHint};
+
+use crate::net::http::messages::{Body, Response};
+use crate::net::session::admission;
+use crate::net::shared::{Budget, Hold};
+use crate::wire::message::Refusal;
+
+/// A response up to this size is not counted. A larger one is passed on in pieces of this size,
+/// because hyper copies each piece into a buffer that never shrinks.
+const PIECE_BYTES: usize = 32 << 10;
+
+/// Reserves the memory of a complete response. Streams have their own limits. Fails only if
+/// `is_repeatable`, because the caller of a write must learn its outcome.
+pub(crate) fn counted(
+    response: Response,
+    budget: &Budget,
+    is_repeatable: bool,
+) -> Result<Response, Refusal> {
+    let bytes = response.body().size_hint().exact().and_then(|it| usize::try_from(it).ok());
+    let Some(bytes) = bytes.filter(|bytes| *bytes > PIECE_BYTES) else { return Ok(response) };
+    let bytes_max = if is_repeatable { budget.bytes_max() } else { usize::MAX };
+    let hold = budget.hold_below(bytes.min(bytes_max), bytes_max);
+    let hold = hold.ok_or_else(|| admission::full("too many large responses are being sent"))?;
+    Ok(response.map(|body| Unsent { body, rest: Bytes::new(), _hold: hold }.boxed_unsync()))
+}
+
+struct Unsent {
+    body: Body,
+    /// What remains of the body's current frame.
+    rest: Bytes,
+    _hold: Hold,
+}
+
+impl hyper::body::Body for Unsent {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        if self.rest.is_empty() {
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)?).map(Frame::into_data) {
+                Some(Ok(data)) => self.rest = data,
+                Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                None => return Poll::Ready(None),
+            }
+        }
+        let count = self.rest.len().min(PIECE_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(count)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.body.size_hint().lower() + self.rest.len() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::http::messages::whole;
+
+    #[test]
+    fn only_large_responses_to_reads_are_rejected() {
+        let budget = Budget::new(3 * PIECE_BYTES);
+        let count = |bytes, is_repeatable| {
+            counted(Response::new(whole(vec![7; bytes])), &budget, is_repeatable)
+        };
+        let first = count(2 * PIECE_BYTES + 1, true).unwrap();
+        assert!(count(PIECE_BYTES + 1, true).is_err_and(|refusal| refusal.is_retryable()));
+        assert!(count(PIECE_BYTES, true).is_ok() && count(9 * PIECE_BYTES, false).is_ok());
+        let sent = crate::tasks::block_on(first.into_body().collect()).unwrap().to_bytes();
+        assert_eq!(sent, vec![7; 2 * PIECE_BYTES + 1]);
+        assert_eq!(budget.held(), 0);
+    }
+}
