@@ -43,9 +43,37 @@ fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     parse_json(body)
 }
 
+/// An invalid list costs no more to parse than a valid one.
 fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(body)
-        .or_else(|error| parse_json(quote(body, payloads_of_jobs).ok_or(error)?.as_bytes()))
+    let error = match serde_json::from_slice(body) {
+        Ok(parsed) => return Ok(parsed),
+        Err(error) => error,
+    };
+    let Some(mut quoted) = quote(body, payloads_of_jobs) else { return Err(error) };
+    let error = match (quoted.len() > body.len()).then(|| serde_json::from_str(&quoted)) {
+        Some(Ok(parsed)) => return Ok(parsed),
+        Some(Err(error)) => error,
+        None => error,
+    };
+    blank_jobs_before(&mut quoted, &error);
+    Err(parse_json::<T>(quoted.as_bytes()).err().unwrap_or(error))
+}
+
+/// Replaces the jobs that precede an error with empty ones. Lines and columns stay the same.
+fn blank_jobs_before(body: &mut String, error: &serde_json::Error) {
+    let lines = body.split_inclusive('\n').take(error.line().saturating_sub(1));
+    let failed_at = lines.map(str::len).sum::<usize>() + error.column();
+    let start = |job: &str| job.as_ptr().addr() - body.as_ptr().addr();
+    let jobs = jobs_of(body).unwrap_or_default();
+    // An error may be reported just behind its job, so the last job that began before it stays.
+    let began = jobs.iter().take_while(|job| start(job) < failed_at).count();
+    let valid = jobs.iter().take(began.saturating_sub(1)).filter(|job| job.starts_with('{'));
+    let insides: Vec<_> = valid.map(|job| start(job) + 1..start(job) + job.len() - 1).collect();
+    for inside in insides {
+        let bytes = body.as_bytes().get(inside.clone()).unwrap_or_default();
+        let blank: String = bytes.iter().map(|it| if *it == b'\n' { '\n' } else { ' ' }).collect();
+        body.replace_range(inside, &blank);
+    }
 }
 
 /// Quotes the values that `find` returns. They are slices of the body, in order.
@@ -63,12 +91,17 @@ fn quote(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Option<String> {
 }
 
 fn payloads_of_jobs(body: &str) -> Option<Vec<&str>> {
+    Some(jobs_of(body)?.into_iter().filter_map(payload_of).collect())
+}
+
+/// Returns the text of each item of the list `jobs`.
+fn jobs_of(body: &str) -> Option<Vec<&str>> {
     let mut rest = member(body, "jobs")?.strip_prefix('[')?;
-    let mut payloads = Vec::new();
+    let mut jobs = Vec::new();
     loop {
         let (job, behind) = raw_value(rest)?;
-        payloads.extend(payload_of(job));
-        let Some(next) = behind.trim_start().strip_prefix(',') else { return Some(payloads) };
+        jobs.push(job);
+        let Some(next) = behind.trim_start().strip_prefix(',') else { return Some(jobs) };
         rest = next;
     }
 }
@@ -104,6 +137,37 @@ mod tests {
     use super::*;
     use crate::format::job_options::JobOptions;
     use std::collections::BTreeMap;
+
+    thread_local! {
+        static PARSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    }
+
+    /// A job that counts how often its number is parsed.
+    #[derive(Debug, Default, serde::Deserialize)]
+    #[serde(default)]
+    struct Counted {
+        #[serde(deserialize_with = "count", rename = "number")]
+        _number: u8,
+    }
+
+    fn count<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
+        PARSED.set(PARSED.get() + 1);
+        serde::Deserialize::deserialize(from)
+    }
+
+    #[test]
+    fn mistake_is_located_without_parsing_the_earlier_jobs_again() {
+        type Jobs = BTreeMap<String, Vec<Counted>>;
+        let valid = "{\"\u{e9}\": 0,\n \"number\": 1}, ".repeat(100);
+        for last in [r#"{"number": -1}"#, r#"{"number": 1, "number": 1}, {}"#, "7"] {
+            let body = format!(r#"{{"jobs": [{valid}{last}]}}"#);
+            PARSED.set(0);
+            let error = parse_many::<Jobs>(body.as_bytes()).unwrap_err().to_string();
+            assert!(PARSED.get() < 110, "{}", PARSED.get());
+            assert!(error.starts_with("jobs[100]"), "{error}");
+            assert_eq!(error, parse_json::<Jobs>(body.as_bytes()).unwrap_err().to_string());
+        }
+    }
 
     #[test]
     fn payloads_are_kept_verbatim() {
