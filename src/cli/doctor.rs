@@ -11,8 +11,7 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::format::display::{or_nothing, plain};
 use crate::format::number::Number;
-use crate::node::memory::look_at_disk;
-use crate::replica::capacity::disk::FREE_BYTES_MIN;
+use crate::replica::capacity::disk::needed_bytes;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::doctor::log_inspection::{Segment, SegmentState};
 use crate::storage::doctor::{Advice, Finding, Foreign, Report, SnapshotView, examine};
@@ -21,6 +20,7 @@ use crate::storage::identity::{self, LOCK};
 use crate::storage::log::segment_name;
 use crate::storage::permissions::is_exposed;
 use crate::storage::recover::stray_warning;
+use crate::worker::free_space::FreeSpace;
 
 /// Maximum findings in text output. JSON has all of them.
 const SHOWN_MAX: usize = 20;
@@ -55,8 +55,8 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     let report = examine(&disk)
         .map_err(|error| Failure::other(format!("{} cannot be read: {error}", path.display())))?;
     let report = report.map_err(|foreign| is_foreign(path, foreign))?;
-    let free_bytes = look_at_disk(path).map(|space| space.free_bytes);
-    let patient = InspectedDirectory { path, is_running, free_bytes, report: &report };
+    let space = FreeSpace::of(path).ok();
+    let patient = InspectedDirectory { path, is_running, space, report: &report };
     if json {
         out.json(&patient.shape())?;
     } else {
@@ -111,7 +111,7 @@ struct InspectedDirectory<'a> {
     /// Whether a node is running in the directory, or `None` if unknown.
     is_running: Option<bool>,
     /// The free space of the directory's file system, if the system reports it.
-    free_bytes: Option<u64>,
+    space: Option<FreeSpace>,
     report: &'a Report,
 }
 
@@ -122,9 +122,15 @@ impl InspectedDirectory<'_> {
 
     /// Returns advice if the node would reject all jobs, because its next snapshot does not fit.
     fn lack_of_space(&self) -> Option<String> {
-        let newest = self.report.snapshots.iter().max_by_key(|snapshot| snapshot.index);
-        let needed = FREE_BYTES_MIN + newest.map_or(0, |snapshot| snapshot.bytes);
-        let free = self.free_bytes.filter(|free| *free < needed)?;
+        let space = self.space?;
+        if space.lacks_inodes() {
+            let advice = "nothing is broken, but the file system has run out of inodes (see `df -i`). \
+                          Delete files on it, but none in this directory.";
+            return Some(advice.into());
+        }
+        let disk = space.bytes?;
+        let needed = needed_bytes(disk.total, self.report.next_snapshot_bytes());
+        let free = (disk.free < needed).then_some(disk.free)?;
         Some(format!(
             "nothing is broken, but only {} MiB are free, and the next snapshot and the log need \
              about {} MiB. Free or add space, but delete nothing in this directory. The node \
@@ -320,7 +326,7 @@ impl InspectedDirectory<'_> {
         DoctorShape {
             data: self.path.display().to_string(),
             healthy: self.is_healthy(),
-            free_bytes: self.free_bytes.map(Number),
+            free_bytes: self.space.and_then(|space| space.bytes).map(|bytes| Number(bytes.free)),
             starts: report.starts,
             torn: report.torn().next().is_some(),
             running: self.is_running,

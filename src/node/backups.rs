@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use rustix::fs::{Access, access, statvfs};
+use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::clock;
@@ -26,6 +26,7 @@ use crate::tasks::block_on;
 use crate::types::{Index, Millis};
 use crate::web::api::backup::Backup;
 use crate::wire::reads::Consistency;
+use crate::worker::free_space::FreeSpace;
 use crate::worker::guard::environment::is_private;
 
 const EVERY: Duration = Duration::from_secs(3600);
@@ -172,11 +173,12 @@ impl Saver {
         }
         prepare(&self.dir)?;
         self.prune()?;
-        let disk = statvfs(&self.dir)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let space = FreeSpace::of(&self.dir)?;
+        if space.lacks_inodes() {
+            return Err("the file system has run out of inodes: delete files there".into());
+        }
         let needed = backup.machine.bytes() + FREE_BYTES_MIN;
-        // Some network file systems report no size at all.
-        if disk.f_blocks > 0 && free < needed {
+        if let Some(free) = space.bytes.map(|it| it.free).filter(|free| *free < needed) {
             let (free, needed) = (free >> 20, needed >> 20);
             return Err(format!(
                 "{free} MiB are free, but {needed} MiB are needed: lower --backup-keep or add space"

@@ -15,6 +15,7 @@ use crate::raft::core::Config as RaftConfig;
 use crate::replica::capacity::disk::DiskSpace;
 use crate::replica::capacity::memory::{Bound, Memory};
 use crate::storage::snapshot::UNFINISHED;
+use crate::worker::free_space::FreeSpace;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -188,20 +189,25 @@ pub(crate) fn warn_of_group_oom_kill(advice: &str) {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ResourceSample {
     pub(super) memory: Option<Memory>,
-    /// The disk of the data directory.
-    pub(super) disk: Option<DiskSpace>,
+    pub(super) disk: Option<DiskSample>,
 }
 
-/// Measures a directory's file system (`statvfs(3)`). Blocks reserved for root do not count as
-/// free.
-pub(crate) fn look_at_disk(directory: &Path) -> Option<DiskSpace> {
-    let found = rustix::fs::statvfs(directory).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    Some(DiskSpace {
-        total_bytes: bytes(found.f_blocks),
-        free_bytes: bytes(found.f_bavail),
+/// The file system of the data directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DiskSample {
+    /// `None` if the file system reports no size.
+    pub(super) space: Option<DiskSpace>,
+    pub(super) lacks_inodes: bool,
+}
+
+pub(super) fn look_at_disk(directory: &Path) -> Option<DiskSample> {
+    let found = FreeSpace::of(directory).ok()?;
+    let space = found.bytes.map(|bytes| DiskSpace {
+        total_bytes: bytes.total,
+        free_bytes: bytes.free,
         half_written_bytes: fs::metadata(directory.join(UNFINISHED)).map_or(0, |file| file.len()),
-    })
+    });
+    Some(DiskSample { space, lacks_inodes: found.lacks_inodes() })
 }
 
 /// Samples memory and disk on a separate thread, because reading either can block.
@@ -220,7 +226,10 @@ pub(super) fn watch(
             }
             let is_close =
                 look.memory.is_some_and(|it| it.free_bytes < it.reserve_bytes().saturating_mul(2));
-            let is_small = look.disk.is_some_and(|it| it.free_bytes < SMALL_DISK_BYTES);
+            let is_small = look
+                .disk
+                .and_then(|it| it.space)
+                .is_some_and(|it| it.free_bytes < SMALL_DISK_BYTES);
             lookout.follow();
             std::thread::sleep(match (is_close, is_small) {
                 (true, _) => FAST_POLL_INTERVAL,

@@ -234,8 +234,9 @@ fn start_replica(
     let mut replica = Replica::new(replica_config, boot, machine, turn);
     let [former_bytes, _newest] = storage.snapshots().sizes();
     replica.found_former_snapshot(former_bytes);
-    if let Some(space) = memory::look_at_disk(&config.data) {
-        replica.look_at_disk(space);
+    if let Some(disk) = memory::look_at_disk(&config.data) {
+        replica.set_lack_of_inodes(disk.lacks_inodes);
+        disk.space.into_iter().for_each(|space| replica.look_at_disk(space));
     }
     replica
 }

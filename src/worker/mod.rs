@@ -12,6 +12,7 @@
 pub mod clock;
 pub(crate) mod equipment;
 mod frame_writer;
+pub(crate) mod free_space;
 pub mod guard;
 pub mod guard_link;
 pub mod guard_protocol;

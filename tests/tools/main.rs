@@ -19,6 +19,7 @@ mod access;
 mod browser;
 mod certificates;
 mod client_access;
+mod disk;
 mod http_workers;
 mod init;
 mod job_tokens;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         access::tests(),
         certificates::tests(),
         client_access::tests(),
+        disk::tests(),
         init::tests(),
         job_tokens::tests(),
         launcher::tests(),

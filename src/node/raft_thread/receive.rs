@@ -49,7 +49,7 @@ impl RaftThread {
 
     /// Waits for input or the replica's next timer. Then drains the channels in priority order,
     /// each up to its limit. Returns `None` after `Control::Quit`.
-    pub(super) fn receive(&self, state: &mut LoopState) -> Result<Option<Inputs>, Stop> {
+    pub(super) fn receive(&mut self, state: &mut LoopState) -> Result<Option<Inputs>, Stop> {
         let (outlets, wake_for) = (&self.outlets, self.wake_for());
         let deadline = self.replica.wake_at();
         outlets.call_for(wake_for);
@@ -62,6 +62,7 @@ impl RaftThread {
         let ends_batch =
             outlets.rung.try_recv().is_ok() || !inputs.is_empty() || clock::ticks() >= deadline;
         self.receive_resource_sample(state, &mut inputs)?;
+        let outlets = &self.outlets;
         let messages = outlets.peers.try_iter().take(PEER_MESSAGES_PER_TURN);
         inputs.extend(outlets.events.try_iter().chain(messages).map(|it| state.peer_input(it)));
         let reads = outlets.reads.try_iter().take(REQUESTS_PER_TURN);
@@ -136,7 +137,7 @@ impl RaftThread {
     /// Takes the latest sample of free memory and disk space. Nothing can be freed during log
     /// replay, so if memory runs low then, the node exits before the kernel kills it.
     fn receive_resource_sample(
-        &self,
+        &mut self,
         state: &mut LoopState,
         inputs: &mut Inputs,
     ) -> Result<(), Stop> {
@@ -155,7 +156,10 @@ impl RaftThread {
             }
             inputs.push(Input::Memory(memory));
         }
-        if let Some(space) = disk {
+        if let Some(disk) = disk {
+            self.replica.set_lack_of_inodes(disk.lacks_inodes);
+        }
+        if let Some(space) = disk.and_then(|disk| disk.space) {
             metrics.disk_free_bytes.set(space.free_bytes);
             inputs.push(Input::Disk(space));
         }

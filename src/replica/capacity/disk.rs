@@ -40,8 +40,17 @@ const TIGHT_SEGMENTS: u64 = 5;
 /// A node expects more space for this long after it last gained some or began to delete files.
 const RECLAIM_TICKS: u64 = 2_000 / TICK_MS;
 
-/// A node with less free space than this cannot accept a job.
-pub(crate) const FREE_BYTES_MIN: u64 = RESERVE_SEGMENTS_MIN * SEGMENT_BYTES;
+/// Returns the free space below which a node with a queue of this size cannot accept a job.
+pub(crate) fn needed_bytes(total_bytes: u64, queue_bytes: u64) -> u64 {
+    queue_bytes.saturating_add(reserve_bytes(total_bytes, queue_bytes, SEGMENT_BYTES))
+}
+
+fn reserve_bytes(total_bytes: u64, queue_bytes: u64, segment_bytes: u64) -> u64 {
+    (total_bytes / RESERVE_PART)
+        .min(RESERVE_BYTES_MAX)
+        .min(queue_bytes.saturating_mul(RESERVE_PER_BYTE))
+        .max(RESERVE_SEGMENTS_MIN * segment_bytes)
+}
 
 /// A sample of the file system that holds the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,9 +102,10 @@ impl DiskRoom {
         self.snapshot_bytes.saturating_add(self.reserve_bytes)
     }
 
-    /// Returns whether there is too little space for more jobs.
+    /// Returns whether there is too little space for more jobs. Purging jobs frees no inodes, so a
+    /// lack of them does not count as missing space.
     pub(in crate::replica) fn is_short(&self) -> bool {
-        self.missing(0) > 0
+        self.missing(0) > 0 || self.lacks_inodes
     }
 
     /// Estimates a peer's room, which it reported when the leader's usage was `then`.
@@ -116,6 +126,7 @@ pub(in crate::replica) struct OwnDisk {
     pub(in crate::replica) log_bytes: u64,
     /// The last sample, and the usage at that time.
     sample: Option<(DiskSpace, Usage)>,
+    lacks_inodes: bool,
     /// The usage when less than one segment was left beyond the snapshot, and in all.
     snapshot_floor: Option<Usage>,
     log_floor: Option<Usage>,
@@ -130,6 +141,7 @@ impl Default for OwnDisk {
             segment_bytes: SEGMENT_BYTES,
             log_bytes: 0,
             sample: None,
+            lacks_inodes: false,
             snapshot_floor: None,
             log_floor: None,
             reclaimed_at: None,
@@ -139,16 +151,15 @@ impl Default for OwnDisk {
 }
 
 impl OwnDisk {
-    /// Estimates the current room. Returns `None` before the first sample.
+    /// Estimates the current room. Returns `None` if no limit is known.
     fn room(&self, usage: Usage) -> Option<DiskRoom> {
-        let (space, sampled) = self.sample?;
+        let unlimited =
+            DiskSpace { total_bytes: u64::MAX, free_bytes: u64::MAX / 4, half_written_bytes: 0 };
+        let (space, sampled) = self.sample.or(self.lacks_inodes.then_some((unlimited, usage)))?;
         let grown = usage.queue_bytes.saturating_sub(sampled.queue_bytes);
         let free_bytes = space.free_bytes.saturating_sub(usage.written_since(sampled).max(grown));
         let snapshot_bytes = usage.queue_bytes.saturating_sub(space.half_written_bytes);
-        let reserve_bytes = (space.total_bytes / RESERVE_PART)
-            .min(RESERVE_BYTES_MAX)
-            .min(usage.queue_bytes.saturating_mul(RESERVE_PER_BYTE))
-            .max(RESERVE_SEGMENTS_MIN * self.segment_bytes);
+        let reserve_bytes = reserve_bytes(space.total_bytes, usage.queue_bytes, self.segment_bytes);
         // Below a floor, jobs may use half a segment. They may continue as long as they shrink the
         // queue by what they add to the log, so that a backlog drains on a disk that others filled.
         let allowance = self.segment_bytes / 2;
@@ -168,6 +179,7 @@ impl OwnDisk {
             reserve_bytes,
             output_bytes,
             is_reclaiming: false,
+            lacks_inodes: self.lacks_inodes,
         })
     }
 
@@ -204,6 +216,10 @@ impl<W> Replica<W> {
             disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
         }
         self.watch_disk();
+    }
+
+    pub(crate) fn set_lack_of_inodes(&mut self, lacks_inodes: bool) {
+        self.capacity.disk.lacks_inodes = lacks_inodes;
     }
 
     /// Scales the thresholds to the simulator's small segments.
@@ -332,9 +348,19 @@ mod tests {
 
     #[test]
     fn small_queue_ignores_other_disk_usage() {
-        let disk = disk(FREE_BYTES_MIN + 100, 0, 100);
+        let disk = disk(needed_bytes(100 * GIB, 100), 0, 100);
         assert!(!is_short(&disk, 100));
         assert!(is_short(&disk, 101));
+    }
+
+    #[test]
+    fn lack_of_inodes_stops_submits_but_purges_no_job() {
+        for disk in [disk(9 * GIB, 0, MIB), OwnDisk::default()] {
+            let disk = OwnDisk { lacks_inodes: true, ..disk };
+            let room = disk.room(usage(0, MIB)).unwrap();
+            assert!(room.is_short() && !disk.is_full(&room));
+            assert_eq!(disk.deficit(&room), 0);
+        }
     }
 
     #[test]

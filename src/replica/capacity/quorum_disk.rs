@@ -103,7 +103,7 @@ impl<W> Replica<W> {
 
     /// Returns whether a node could lead without rejecting submits or purging jobs.
     pub(in crate::replica) fn has_ample_room(&self, id: NodeId) -> bool {
-        self.room_of(id).is_none_or(|room| self.capacity.disk.deficit(&room) == 0)
+        self.room_of(id).is_none_or(|it| !it.lacks_inodes && self.capacity.disk.deficit(&it) == 0)
     }
 
     fn output_room(&self, id: NodeId) -> u64 {

@@ -102,6 +102,11 @@ impl<W> Replica<W> {
             }
             None => " The other nodes keep accepting jobs.",
         };
+        if room.lacks_inodes {
+            let cause = format!("The disk of node {id} has run out of inodes.{effect}");
+            let remedy = "Delete files there, but none in its data directory. See `df -i`.";
+            return Some(Finding::problem(kinds::DISK_FULL, Some(id), cause, remedy));
+        }
         let cause = format!(
             "The disk of node {id} is nearly full: {} MiB are free, and its next snapshot and the \
              log need {} MiB.{effect}",

@@ -89,6 +89,18 @@ impl Report {
         self.findings.is_empty()
     }
 
+    /// Estimates the next snapshot as the newest one plus the log behind it.
+    pub(crate) fn next_snapshot_bytes(&self) -> u64 {
+        let (covered, bytes) = self.snapshots.last().map_or((0, 0), |it| (it.index.0, it.bytes));
+        let uncovered = self.log.segments.iter().filter_map(|segment| {
+            let (first, last) = segment.entries?;
+            let entries = last.index.0.saturating_sub(first.index.0) + 1;
+            let behind = last.index.0.saturating_sub(covered).min(entries);
+            Some(segment.used_bytes.saturating_mul(behind) / entries)
+        });
+        bytes + uncovered.sum::<u64>()
+    }
+
     /// Returns each file that has a torn tail, with the offset of that tail.
     pub fn torn(&self) -> impl Iterator<Item = (String, u64)> {
         let torn = |state| state == SegmentState::Torn;
@@ -109,8 +121,9 @@ pub enum Foreign {
 /// The built-in worker's record of its guard process (`worker/orphans.rs`). It holds no queue data.
 pub const GUARD: &str = "guard";
 
-/// The built-in worker's process secret (`worker/process_secret.rs`).
-const PROCESS: &str = "process";
+/// The files of a node that hold no queue data: the lock, the local socket, and the built-in worker's
+/// guard record, process secret, unsent reports and full output.
+const AUXILIARY: [&str; 6] = [identity::LOCK, "raftq.sock", GUARD, "process", "worker", "output"];
 
 /// The names in a directory, by kind.
 #[derive(Default)]
@@ -129,7 +142,7 @@ impl Names {
         for name in names {
             if name == identity::NAME {
                 sorted.identity = true;
-            } else if name == identity::LOCK || name == GUARD || name == PROCESS {
+            } else if AUXILIARY.contains(&name.as_str()) {
             } else if name == identity::ASIDE || name == "snap.tmp" || name.starts_with("log.tmp-")
             {
                 sorted.leftovers.push(name);

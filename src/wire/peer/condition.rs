@@ -70,6 +70,9 @@ pub(crate) struct DiskRoom {
     pub(crate) output_bytes: u64,
     /// Set while it expects to gain space by deleting its own files.
     pub(crate) is_reclaiming: bool,
+    /// Set while it cannot count on creating files. Nodes up to 0.3.0 omit it.
+    #[serde(default)]
+    pub(crate) lacks_inodes: bool,
 }
 
 impl Condition {

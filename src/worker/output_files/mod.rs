@@ -17,7 +17,6 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::statvfs;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +26,7 @@ pub(super) use writer::{Budget, Writer};
 use crate::collections;
 use crate::types::{Fence, JobId};
 use crate::wire::output::relay::ANSWER_BYTES_MAX;
+use crate::worker::free_space::{FreeSpace, INODES_MIN};
 
 pub(crate) const KEEP_BYTES_MIN: u64 = 1 << 20;
 
@@ -129,10 +129,16 @@ impl OutputDir {
 
     /// Returns how much the disk lacks if `wanted` more bytes are written.
     fn disk_shortage(&self, wanted: u64) -> io::Result<u64> {
-        let disk = statvfs(self.path())?;
-        let own = (disk.f_blocks.saturating_mul(disk.f_frsize) / FREE_PART).min(FREE_BYTES_MAX);
-        let needed = own.max(self.reserve_bytes).saturating_add(MARGIN_BYTES + wanted);
-        Ok(needed.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize)))
+        let FreeSpace { bytes, inodes } = FreeSpace::of(self.path())?;
+        let missing_bytes = bytes.map_or(0, |disk| {
+            let own = (disk.total / FREE_PART).min(FREE_BYTES_MAX);
+            own.max(self.reserve_bytes)
+                .saturating_add(MARGIN_BYTES + wanted)
+                .saturating_sub(disk.free)
+        });
+        // The files must not take the inodes that a node needs.
+        let missing_files = inodes.map_or(0, |free| (2 * INODES_MIN).saturating_sub(free));
+        Ok(missing_bytes.max(missing_files * FILE_BYTES_MIN))
     }
 
     /// Deletes the oldest files until `wanted` more bytes fit the limit and the disk.

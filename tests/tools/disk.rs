@@ -1,0 +1,104 @@
+//! Real nodes on file systems that are small, unlimited or out of inodes.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+
+use crate::needs::{MOUNT_NAMESPACE, Test, tests};
+use crate::support::certificates::{Process, assert_contains};
+use crate::support::harness::{Cluster, until};
+use crate::support::probe::wait_listening;
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [MOUNT_NAMESPACE] => {
+            file_system_without_a_size_is_not_full,
+            lack_of_inodes_is_reported_and_ends,
+            doctor_counts_jobs_that_are_only_in_the_log,
+        }
+    }
+}
+
+/// A single node whose data directory is a tmpfs, in a mount namespace of its own.
+struct OnTmpfs {
+    process: Process,
+    cluster: Cluster,
+}
+
+impl OnTmpfs {
+    fn start(name: &str, options: &str) -> Self {
+        let mut cluster = Cluster::start(name, 1, &[]);
+        cluster.kill(1);
+        let node = cluster.node_command(1);
+        let script = format!("mount -t tmpfs -o mode=700,{options} none \"$0\" && exec \"$@\"");
+        let mut command = Command::new("unshare");
+        command.args(["-m", "sh", "-c", &script]).arg(cluster.data(1));
+        command.arg(node.get_program()).args(node.get_args()).stdin(Stdio::null());
+        command.stderr(fs::File::create(cluster.dir().join("node1.log")).unwrap());
+        let process = Process(command.spawn().unwrap());
+        wait_listening(&cluster, 1);
+        cluster.wait_whole();
+        cluster.wait_workers();
+        Self { process, cluster }
+    }
+
+    /// Returns the data directory, as it is reached from outside the namespace.
+    fn data(&self) -> PathBuf {
+        format!("/proc/{}/root{}", self.process.0.id(), self.cluster.data(1).display()).into()
+    }
+
+    fn doctor(&self) -> String {
+        text(&self.cluster.raftq(&["doctor", "--data", self.data().to_str().unwrap()]))
+    }
+
+    fn wait_for_finding(&self, words: &str) {
+        let status = || text(&self.cluster.raftq(&["cluster", "status"]));
+        until(words, || status().contains(words).then_some(()));
+    }
+
+    fn submit(&self) -> Output {
+        self.cluster.raftq(&["--timeout", "1s", "submit", "--payload", "x"])
+    }
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+fn file_system_without_a_size_is_not_full() {
+    let node = OnTmpfs::start("no size", "size=0,nr_inodes=0");
+    let id = node.cluster.ok(&["submit", "--", "seq", "20000"]);
+    node.cluster.ok(&["wait", id.trim()]);
+    assert_eq!(node.cluster.ok(&["logs", id.trim(), "--full"]).lines().count(), 20_000);
+    let report = node.doctor();
+    assert!(report.contains("HEALTHY") && !report.contains("not a node's file"), "{report}");
+}
+
+fn lack_of_inodes_is_reported_and_ends() {
+    let node = OnTmpfs::start("no inodes", "size=2g,nr_inodes=100");
+    let id = node.cluster.ok(&["submit", "--", "true"]);
+    node.cluster.ok(&["wait", id.trim()]);
+    let others = node.data().join("others");
+    fs::create_dir(&others).unwrap();
+    (0..100).for_each(|at| drop(fs::write(others.join(at.to_string()), "")));
+    node.wait_for_finding("run out of inodes");
+    assert!(!node.submit().status.success());
+    let report = node.doctor();
+    assert!(report.contains("FULL") && report.contains("inodes"), "{report}");
+    fs::remove_dir_all(&others).unwrap();
+    until("a submit", || node.submit().status.success().then_some(()));
+    node.cluster.ok(&["get", id.trim()]);
+}
+
+fn doctor_counts_jobs_that_are_only_in_the_log() {
+    let node = OnTmpfs::start("no snapshot", "size=200m");
+    let lines = format!("{{\"payload\":\"{}\"}}\n", "x".repeat(1_000_000)).repeat(8);
+    assert!(node.cluster.raftq_in(&["submit", "--batch", "-"], lines.as_bytes()).status.success());
+    assert_contains(&node.doctor(), "HEALTHY");
+    // This leaves room for the reserve of 48 MiB, but not for a snapshot of the jobs.
+    let disk = rustix::fs::statvfs(node.data()).unwrap();
+    let filler = usize::try_from(disk.f_bavail * disk.f_frsize).unwrap() - (50 << 20);
+    fs::write(node.data().join("filler"), vec![0; filler]).unwrap();
+    node.wait_for_finding("nearly full");
+    assert_contains(&node.doctor(), "FULL");
+}
