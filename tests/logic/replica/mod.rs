@@ -366,6 +366,20 @@ fn a_cancel_in_the_turn_of_its_submit_cancels_it() {
     assert_eq!(world.job(job(9).id).0, Status::Cancelled);
 }
 
+#[test]
+fn writes_that_waited_five_seconds_for_the_raft_thread_have_no_effect() {
+    let mut world = World::leader(1);
+    let submit = world.ask(1, Request::SubmitJob(job(9)));
+    let transfer = world.ask(2, Request::TransferLeadership { to: None });
+    world.now += 500;
+    world.turn(vec![submit, transfer]);
+    for waiter in [1, 2] {
+        let heard = world.heard(waiter);
+        let [Reply::Refused(no)] = &heard[..] else { panic!("{heard:?}") };
+        assert!(no.message.contains("not proposed") && no.is_retryable() && !no.unknown, "{no:?}");
+    }
+}
+
 /// A turn emits work for others before it applies entries, but constant work cannot starve
 /// applying.
 #[test]
