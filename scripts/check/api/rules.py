@@ -25,7 +25,7 @@ def violations(
         for path, new in matches.items():
             if new is None:
                 if _is_nameable(path):
-                    found.add(f"{path}: lost path: add an alias to src/compat.rs")
+                    found.add(f"{path}: lost path: add an alias to src/compat/mod.rs")
                 continue
             if path in old.supported and path not in new.supported:
                 found.add(f"{path}: no longer in the documentation")

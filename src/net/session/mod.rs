@@ -8,7 +8,6 @@ pub(super) mod forward;
 pub mod in_flight;
 mod job;
 mod membership_updates;
-mod old_clients;
 mod worker_requests;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -35,6 +34,7 @@ use crate::net::inbox::{
     Ask, Back, FastPath, NotTaken, ReplyTo, SUBMITS_SHARED_BYTES_MAX, SUBMITS_SHARED_MAX,
 };
 use crate::net::job_output;
+use crate::net::old_clients;
 use crate::net::session::access::{Authorized, authorize, is_confirmation};
 use crate::net::session::cost::{jobs_in, memory_of_answer, wait};
 use crate::net::session::direct_responses::Direct;

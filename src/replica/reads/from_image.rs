@@ -2,9 +2,8 @@
 
 use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
-use crate::jobs::job::{JobView, Status};
+use crate::jobs::job::Status;
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
-use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::codec;
@@ -24,14 +23,14 @@ use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
 };
-use crate::wire::reply::{did_not_fit, waited_bytes_free};
+use crate::wire::reply::did_not_fit;
 use crate::wire::rights::no_job;
 
 /// Maximum bytes of jobs in a response to `Reserve`. One job is always included.
 pub(in crate::replica) const RESERVE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum bytes of outputs that a response to `WaitJobs` reads from disk.
-pub(in crate::replica) const WAITED_BYTES_MAX: usize = 3 << 20;
+pub(crate) const WAITED_BYTES_MAX: usize = 3 << 20;
 
 const LIST_JOBS_DEFAULT: usize = 100;
 
@@ -201,7 +200,7 @@ pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
 
 /// Looks up an awaited job. A hidden job must be rejected before its output is counted or read,
 /// because the resulting errors would reveal its state.
-fn visible_job<'a>(
+pub(crate) fn visible_job<'a>(
     machine: &'a Machine,
     id: JobId,
     pass: Option<&Pass>,
@@ -227,39 +226,6 @@ fn waited_for(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
     Reply::Waited(ids.iter().map(job).collect())
 }
 
-/// Like [`waited`], for a client that cannot request a job again. If a large output does not fit,
-/// a notice replaces it, and the job is marked as truncated.
-pub(crate) fn waited_in_one_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
-    let job = |id: &JobId| visible_job(machine, *id, Some(pass));
-    let large_output = |id: &JobId| {
-        let job = machine.job(*id).filter(|it| it.status.is_final() && it.stored_output_len() > 0);
-        job.and_then(|job| job.kept_output())
-    };
-    let brief = |id: &JobId| {
-        let view = machine.view_of(job(id)?, false);
-        Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
-    };
-    let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();
-    let mut bytes_left = waited_bytes_free(&results).min(WAITED_BYTES_MAX);
-    let complete = |(id, result): (&JobId, Result<JobView, Refusal>)| {
-        let view = result?;
-        let bytes = large_output(id).map(|output| output.bytes.len() + output.layout.memory());
-        let Some(rest) = bytes.and_then(|bytes| bytes_left.checked_sub(bytes)) else {
-            return Ok(view);
-        };
-        bytes_left = rest;
-        job(id)?.with_output(view).ok_or_else(|| unreadable(*id, StoredPart::Output))
-    };
-    Reply::Waited(ids.iter().zip(results).map(complete).collect())
-}
-
-fn with_omission_notice(view: JobView) -> JobView {
-    let notice =
-        format!("[raftq: output too large for this response; see: raftq logs {}]\n", view.id);
-    let layout = Layout::new([(Span::Gap(Stream::Stdout), notice.len())]);
-    JobView { output: notice.into(), output_cut: true, layout, ..view }
-}
-
 /// Returns the error for a payload or output whose file has been released or is damaged.
 #[must_use]
 pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
@@ -276,7 +242,7 @@ pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
     Refusal::new(Code::FailedPrecondition, text)
 }
 
-fn unreadable(id: JobId, part: StoredPart) -> Refusal {
+pub(crate) fn unreadable(id: JobId, part: StoredPart) -> Refusal {
     Refusal::unavailable(format!(
         "the {} of job {id} is damaged on this node; use another node, or retry after the repair",
         part.as_str()

@@ -12,10 +12,15 @@ use std::sync::Arc;
 use crate::collections::CollectExt;
 use crate::jobs::access::Pass;
 use crate::jobs::command_setup::ENV_COUNT_MAX_LEVEL_6;
+use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
+use crate::jobs::output_layout::{Layout, Span, Stream};
+use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
-use crate::replica::reads::from_image::{answer_for, waited_in_one_response};
-use crate::wire::message::{Reply, Request};
+use crate::replica::reads::from_image::{WAITED_BYTES_MAX, answer_for, unreadable, visible_job};
+use crate::types::JobId;
+use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::reply::waited_bytes_free;
 
 /// The agent strings of those clients. Newer clients append their level.
 const AGENTS: [&str; 2] = [CLI_AGENT, "raftq client/0.1.0"];
@@ -26,25 +31,58 @@ const CLI_AGENT: &str = "raftq cli/0.1.0";
 const OMITTED: &str = "RAFTQ_ENV_OMITTED";
 
 /// Returns whether a client cannot read large maps.
-pub(super) fn is_old(agent: &str) -> bool {
+pub(crate) fn is_old(agent: &str) -> bool {
     AGENTS.contains(&agent)
 }
 
 /// Returns whether a client treats an awaited job that did not fit in a response as an error.
-pub(super) fn is_old_cli(agent: &str) -> bool {
+pub(crate) fn is_old_cli(agent: &str) -> bool {
     agent == CLI_AGENT
 }
 
 /// Responds to a request of an old command line from an image.
-pub(super) fn answer_old_cli(machine: &Machine, request: &Request, pass: &Pass) -> Reply {
+pub(crate) fn answer_old_cli(machine: &Machine, request: &Request, pass: &Pass) -> Reply {
     if let Request::WaitJobs { ids, .. } = request {
         return waited_in_one_response(machine, ids, pass);
     }
     answer_for(machine, request, Some(pass))
 }
 
+/// Responds to a wait of a client that cannot request a job again. If a large output does not fit,
+/// a notice replaces it, and the job is marked as truncated.
+fn waited_in_one_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
+    let job = |id: &JobId| visible_job(machine, *id, Some(pass));
+    let large_output = |id: &JobId| {
+        let job = machine.job(*id).filter(|it| it.status.is_final() && it.stored_output_len() > 0);
+        job.and_then(|job| job.kept_output())
+    };
+    let brief = |id: &JobId| {
+        let view = machine.view_of(job(id)?, false);
+        Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
+    };
+    let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();
+    let mut bytes_left = waited_bytes_free(&results).min(WAITED_BYTES_MAX);
+    let complete = |(id, result): (&JobId, Result<JobView, Refusal>)| {
+        let view = result?;
+        let bytes = large_output(id).map(|output| output.bytes.len() + output.layout.memory());
+        let Some(rest) = bytes.and_then(|bytes| bytes_left.checked_sub(bytes)) else {
+            return Ok(view);
+        };
+        bytes_left = rest;
+        job(id)?.with_output(view).ok_or_else(|| unreadable(*id, StoredPart::Output))
+    };
+    Reply::Waited(ids.iter().zip(results).map(complete).collect())
+}
+
+fn with_omission_notice(view: JobView) -> JobView {
+    let notice =
+        format!("[raftq: output too large for this response; see: raftq logs {}]\n", view.id);
+    let layout = Layout::new([(Span::Gap(Stream::Stdout), notice.len())]);
+    JobView { output: notice.into(), output_cut: true, layout, ..view }
+}
+
 /// Returns whether an old client would reject this response.
-pub(super) fn is_unreadable(reply: &Reply) -> bool {
+pub(crate) fn is_unreadable(reply: &Reply) -> bool {
     let is_large =
         |options: &Option<Arc<Options>>| options.as_deref().is_some_and(Options::has_large_env);
     #[expect(clippy::wildcard_enum_match_arm, reason = "only these show options")]
@@ -59,7 +97,7 @@ pub(super) fn is_unreadable(reply: &Reply) -> bool {
 }
 
 /// Returns a response in which no job or cron has more variables than an old client accepts.
-pub(super) fn shortened(reply: &Reply) -> Reply {
+pub(crate) fn shortened(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
     shorten(&mut reply);
     reply

@@ -1,8 +1,15 @@
-//! The paths that earlier releases had, as aliases of today's.
+//! What exists only for earlier releases: their paths, their frozen types and their programs.
 //!
-//! Each module here is glob-imported by the module that it names: `net_text` by `net::text`, and
-//! `root` by the crate root. New code must not use these paths. `tests/released/paths.rs` checks
-//! that they compile.
+//! The submodules convert between the released types and the private ones that the code uses.
+//!
+//! This file has the released paths, as aliases of today's. Each inline module is glob-imported by
+//! the module that it names: `net_text` by `net::text`, and `root` by the crate root. New code must
+//! not use these paths. `tests/released/paths.rs` checks that they compile.
+
+#[cfg(feature = "server")]
+mod inline_runner;
+#[cfg(feature = "server")]
+pub(crate) mod old_clients;
 
 pub(crate) mod root {
     #[cfg(feature = "server")]
@@ -149,6 +156,7 @@ pub(crate) mod jobs_queue_rules {
 
 #[cfg(feature = "server")]
 pub(crate) mod net {
+    pub(crate) use crate::compat::old_clients;
     pub use crate::net::auth::peer_user;
     pub use crate::net::connection as conn;
     pub use crate::net::session::admission as gate;
@@ -351,7 +359,8 @@ pub(crate) mod cli_why {
 
 #[cfg(feature = "server")]
 pub(crate) mod net_inbox {
-    pub use crate::net::inbox::{FastPath as ShortWay, InlineRunner as Attendant};
+    pub use crate::compat::inline_runner::{InlineRunner, InlineRunner as Attendant};
+    pub use crate::net::inbox::FastPath as ShortWay;
 }
 
 #[cfg(feature = "server")]
