@@ -1,15 +1,12 @@
-//! The rules in force for one job: its constraints, and the effective values of its options.
+//! The constraints of one job: state that decides when it may start, and when it must end.
 //!
-//! A job's submitted options never change, because they identify the job. State that overrides an
-//! option is a constraint. Constraints exist from [`crate::types::Level::ORDERING`] on.
-
-use std::sync::Arc;
+//! A job's submitted options never change, because they identify the job. Constraints exist from
+//! [`crate::types::Level::ORDERING`] on.
 
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
-use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
 use crate::queue::job::Job;
 use crate::types::{JobId, Millis};
@@ -149,26 +146,5 @@ impl Job {
     /// Returns the earliest start time that the submit requested, unless `run-now` skipped it.
     pub(crate) fn start_ms(&self) -> Option<Millis> {
         self.requested_start_ms().filter(|_| !self.constraints().skips_start_time)
-    }
-
-    /// Returns the effective priority. It must depend only on the job, because indexes store it.
-    pub(crate) fn priority(&self) -> u8 {
-        self.options().priority
-    }
-
-    /// Returns the effective number of retries.
-    pub(crate) fn retries(&self) -> u32 {
-        self.options().retries
-    }
-
-    /// Returns the effective timeout of an attempt, without extensions.
-    pub(crate) fn timeout_ms(&self) -> Option<u64> {
-        self.options().timeout_ms
-    }
-
-    /// Returns the options with their effective values, unless they are the defaults. Every display
-    /// of a job shows these options.
-    pub(crate) fn effective_options(&self) -> Option<Arc<Options>> {
-        self.asked().cloned()
     }
 }

@@ -354,7 +354,7 @@ impl Job {
 
     /// See [`Lane::rank`].
     pub(in crate::queue) fn rank(&self) -> u8 {
-        PRIORITY_MAX.saturating_sub(self.priority())
+        PRIORITY_MAX.saturating_sub(self.options().priority)
     }
 
     #[must_use]
@@ -534,7 +534,7 @@ impl Job {
             created_ms: self.created_ms,
             started_ms: self.run.as_ref().map(|run| run.started_ms),
             finished_ms: ending.map(|ending| ending.finished_ms),
-            options: self.effective_options(),
+            options: self.asked().cloned(),
             held_ms: self.held_ms().filter(|_| self.status == Status::Pending),
             progress: self.extra.as_ref().and_then(|extra| extra.progress.as_deref().cloned()),
             waits_for: self.waits().count_ones(),
@@ -586,7 +586,7 @@ impl Job {
             queue: self.queue.clone(),
             attempt: self.attempt,
             fence,
-            timeout_ms: self.timeout_ms(),
+            timeout_ms: self.options().timeout_ms,
             body: self.unpack(whole),
             setup: with_details(self.options().setup.clone(), details),
             clean: clean && self.kind == Kind::Command,
@@ -594,7 +594,7 @@ impl Job {
     }
 
     fn details(&self) -> JobDetails {
-        let retries = self.retries();
+        let retries = self.options().retries;
         let retries_left = retries.saturating_sub(self.attempts_used().saturating_sub(1));
         let Options { meta, keep_output, cron, .. } = self.options();
         let (meta, keep_output, cron) = (meta.clone(), *keep_output, cron.clone());

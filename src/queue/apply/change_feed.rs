@@ -13,7 +13,7 @@ impl Machine {
     }
 
     pub(in crate::queue) fn note_submitted(&mut self, job: &Job) {
-        let priority = Some(job.priority());
+        let priority = Some(job.options().priority);
         self.note(Change { priority, ..of_job(What::Submitted, job) });
     }
 

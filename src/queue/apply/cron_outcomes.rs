@@ -175,8 +175,9 @@ impl Machine {
         // A job may regularly span several slots, and one that has a timeout fails by itself.
         let awaited_job = self.jobs.get(&awaited.job);
         let is_expected = waited_ms < health.usual_ms.saturating_mul(2)
-            || awaited_job
-                .is_some_and(|it| it.status == Status::Running && it.timeout_ms().is_some());
+            || awaited_job.is_some_and(|it| {
+                it.status == Status::Running && it.options().timeout_ms.is_some()
+            });
         if awaited.is_stalled
             || is_expected
             || !(is_overdue || health.lost_in_a_row >= STALL_LOST_SLOTS)

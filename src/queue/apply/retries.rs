@@ -52,7 +52,7 @@ impl Machine {
         let is_free = asks_for_later && put_off < RETRIES_MAX;
         let is_over = next == NextStep::Final
             || job.options().is_at_most_once()
-            || !is_free && job.attempts_used() > job.retries();
+            || !is_free && job.attempts_used() > job.options().retries;
         let failed = job.attempts_used().saturating_add(put_off);
         let failed = failed.saturating_sub(job.constraints().timed_retries);
         let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));

@@ -33,7 +33,7 @@ pub(in crate::queue) fn grace_ms(options: &Options) -> u64 {
 /// Returns the time from an assignment to its deadline, without extensions.
 fn allowed_ms(job: &Job) -> Option<u64> {
     let delay_ms = if job.attempt >= PROBATION_ATTEMPT { PROBATION_DELAY_MS_MAX } else { 0 };
-    Some(job.timeout_ms()?.saturating_add(grace_ms(job.options()) + delay_ms))
+    Some(job.options().timeout_ms?.saturating_add(grace_ms(job.options()) + delay_ms))
 }
 
 /// An attempt that is past its deadline on the log's clock.
@@ -99,7 +99,7 @@ impl Machine {
         {
             return;
         }
-        let timeout_ms = job.timeout_ms().unwrap_or_default();
+        let timeout_ms = job.options().timeout_ms.unwrap_or_default();
         let timeout = in_words(timeout_ms.saturating_add(job.constraints().extension_ms));
         let reason = format!("{TIMED_OUT} {timeout}, and its worker did not report an end");
         events.extend(withdrawn(job));

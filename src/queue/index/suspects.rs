@@ -84,7 +84,7 @@ impl Crash {
 impl Job {
     /// Returns how many attempts worker deaths may use up, given the cluster's limit.
     pub(in crate::queue) fn attempts_allowed(&self, attempts_max: u32) -> u32 {
-        attempts_max.max(self.retries().saturating_add(1))
+        attempts_max.max(self.options().retries.saturating_add(1))
     }
 
     /// Iterates over the attempts that were used up because their worker died. A released attempt

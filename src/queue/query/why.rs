@@ -292,7 +292,7 @@ fn running(job: &Job) -> Option<Reason> {
         since_ms: run.started_ms,
         fence: run.fence,
         attempt: job.attempt,
-        timeout_ms: job.timeout_ms(),
+        timeout_ms: job.options().timeout_ms,
         chosen: run.chosen,
     })
 }

@@ -39,7 +39,7 @@ impl Machine {
                 lane.size != own.size && line.jobs().iter().next().is_some_and(|it| it.0 < sequence)
             });
         let is_more = !(has_all_ahead && has_all_higher) || has_other_sizes;
-        let priority = job.priority();
+        let priority = job.options().priority;
         (ahead + higher > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
     }
 

@@ -376,7 +376,7 @@ impl Restore {
             ending: ending.map(Arc::new),
             extra: extra.map(Arc::new),
         };
-        if let Some(fault) = job.effective_options().and_then(|options| options.fault()) {
+        if let Some(fault) = job.asked().and_then(|options| options.fault()) {
             return Err(contradiction(&fault));
         }
         // Only a payload's length can be invalid, so the payload need not be unpacked.

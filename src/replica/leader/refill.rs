@@ -115,7 +115,7 @@ impl<W> Replica<W> {
         let mut pairs = self.choose_assignments(&predicted);
         pairs.retain(|pair| {
             let job = predicted.job(pair.job);
-            job.is_some_and(|job| !leader.refills.is_outranked(job.priority(), applied))
+            job.is_some_and(|job| !leader.refills.is_outranked(job.options().priority, applied))
         });
         if !pairs.is_empty() {
             self.assign(pairs);

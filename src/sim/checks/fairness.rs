@@ -60,7 +60,7 @@ impl FairnessWatch {
         has_turns: bool,
     ) -> Result<(), Violation> {
         let is_same_group = waiting.queue == started.queue && waiting.group() == started.group();
-        let is_same_priority = waiting.priority() == started.priority();
+        let is_same_priority = waiting.options().priority == started.options().priority;
         if !has_turns || !is_same_priority || is_same_group {
             // A group has a separate line for each class, and for suspects.
             let is_other_line =

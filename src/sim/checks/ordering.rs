@@ -220,7 +220,7 @@ fn has_live_worker(machine: &Machine, job: &Job) -> bool {
 fn check_timeouts(machine: &Machine, before: &[Arc<Job>]) -> Result<(), Violation> {
     for job in before.iter().filter(|job| !is_running(machine, job)) {
         let ran_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
-        if job.timeout_ms().is_none_or(|timeout_ms| ran_ms < timeout_ms + GRACE_MS) {
+        if job.options().timeout_ms.is_none_or(|timeout_ms| ran_ms < timeout_ms + GRACE_MS) {
             return Err(format!("job {} is timed out after only {ran_ms} ms", job.id));
         }
     }

@@ -148,7 +148,7 @@ impl ResourceWatch {
                 .is_some_and(|(it, _)| it.id == large.id)
             && large.group().is_none()
             && !large.is_suspect()
-            && started.priority() <= large.priority()
+            && started.options().priority <= large.options().priority
             && (started.queue != large.queue || started.place() > large.place())
             && live.all(|other| other.id == worker.id || !suits(other, large))
             && running.all(|job| job.constraints().awaits_job.is_none());

@@ -12,7 +12,6 @@ use crate::jobs::access::Right;
 use crate::jobs::duration::in_words;
 use crate::jobs::job::{Body, Status};
 use crate::jobs::lease::LEASE_MS_MIN;
-use crate::jobs::options::Options;
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
@@ -86,8 +85,6 @@ fn content(
     let (path, preview) = (format!("jobs/{}", job.id), body::job_preview(job));
     let progress = job.extra.as_ref().and_then(|extra| extra.progress.as_ref());
     let body_url = frame.link(&format!("{path}/body"));
-    let effective = job.effective_options();
-    let effective = effective.as_deref().unwrap_or(Options::NONE);
     let is_detached = seen.machine.leases().detachment(job.id).is_some();
     let is_in_workflow = seen.machine.is_in_workflow(job);
     let is_stalled = awaits_retry(seen.machine, job);
@@ -131,7 +128,7 @@ fn content(
             }
             div {
                 (details(seen, frame, job))
-                (options::section(frame, effective, &path, reveals_env))
+                (options::section(frame, job.options(), &path, reveals_env))
             }
         }
         (Equivalent::new(&format!("get {}", job.id), &path).render(frame))
