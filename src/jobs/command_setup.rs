@@ -13,7 +13,7 @@ use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::lease::Lease;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::resources::{Needs, Resources};
-use crate::types::GroupName;
+use crate::types::{GroupName, Level};
 
 /// The longest path that Linux accepts.
 pub const CHDIR_BYTES_MAX: usize = 4095;
@@ -55,41 +55,140 @@ const VARIABLE_BYTES: usize = 128;
 /// Maximum length of a variable name in an error message.
 const QUOTED_CHARS_MAX: usize = 64;
 
-/// How a command is run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
-#[serde(default)]
-pub struct Setup {
+/// Declares [`Setup`] from one row per option: its name, type and default, and these columns.
+///
+/// - `read_by`: a function that deserializes the value, if the type's own would be unbounded.
+/// - `payloads`: whether a payload job may set the option.
+/// - `cluster`: whether the cluster applies the option. A worker then does not get the option, but
+///   what the cluster has granted: see [`JobDetails`].
+/// - `level`: the lowest level that supports the option.
+macro_rules! setup {
+    ($(
+        $(#[$attribute:meta])*
+        $name:ident: $type:ty = $none:expr,
+        $(read_by: $read:literal,)? payloads: $payloads:literal, cluster: $cluster:literal,
+        level: $level:ident;
+    )*) => {
+        /// How a command is run.
+        #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+        #[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
+        #[serde(default)]
+        pub struct Setup {
+            $($(#[$attribute])* $(#[serde(deserialize_with = $read)])? pub $name: $type,)*
+            /// Set only in an assignment, which serializes these details as keys of its own.
+            #[serde(skip)]
+            pub job: JobDetails,
+        }
+
+        impl Setup {
+            /// The default setup.
+            pub const NONE: &Self = &Self { $($name: $none,)* job: JobDetails::NONE };
+
+            /// The name of each option, and its `payloads` and `cluster` columns.
+            #[cfg(all(test, feature = "server"))]
+            pub(crate) const TABLE: &[(&str, bool, bool)] =
+                &[$((stringify!($name), $payloads, $cluster),)*];
+
+            /// Returns whether any option differs from its default.
+            pub(crate) fn has_settings(&self) -> bool {
+                [$(self.$name != Self::NONE.$name,)*].contains(&true)
+            }
+
+            /// Returns whether the setup has an option that the cluster applies.
+            pub(crate) fn has_cluster_options(&self) -> bool {
+                [$(($cluster, self.$name != Self::NONE.$name),)*].contains(&(true, true))
+            }
+
+            /// Resets the options that the cluster applies.
+            pub(crate) fn clear_cluster_options(&mut self) {
+                $(if $cluster {
+                    self.$name = $none;
+                })*
+            }
+
+            /// Returns the settings that a payload job may use. The directory and the variables
+            /// (`PATH`, `LD_PRELOAD`) are excluded because they determine which code runs. Only the
+            /// worker may choose the code that handles a payload job.
+            #[must_use]
+            pub fn for_payload(&self) -> Self {
+                let mut allowed = Self::default();
+                $(if $payloads {
+                    allowed.$name.clone_from(&self.$name);
+                })*
+                allowed
+            }
+
+            /// Returns the lowest level that supports this setup.
+            pub(crate) fn level(&self) -> Level {
+                let mut level = Level::COMMANDS;
+                $(if self.$name != Self::NONE.$name {
+                    level = level.max(Level::$level);
+                })*
+                level
+            }
+        }
+
+        /// A setup is always serialized as a map of its non-default fields, as options are.
+        impl Serialize for Setup {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                let count = 0 $(+ usize::from(self.$name != Self::NONE.$name))*;
+                let mut map = serializer.serialize_map(Some(count))?;
+                $(if self.$name != Self::NONE.$name {
+                    map.serialize_entry(stringify!($name), &self.$name)?;
+                })*
+                map.end()
+            }
+        }
+
+        /// The strict form, which rejects unknown keys. This form is used when the command will be
+        /// executed.
+        #[derive(Deserialize)]
+        #[serde(remote = "Setup", default = "Setup::default", deny_unknown_fields)]
+        struct KnownSetup {
+            $($(#[serde(deserialize_with = $read)])? $name: $type,)*
+            #[serde(skip)]
+            job: JobDetails,
+        }
+    };
+}
+
+setup! {
     /// The working directory. A relative path is resolved against the worker's command directory.
-    pub chdir: Option<String>,
+    chdir: Option<String> = None,
+        payloads: false, cluster: false, level: COMMANDS;
     /// Variables that extend or override the worker's environment.
-    #[serde(deserialize_with = "variables")]
-    pub env: BTreeMap<String, String>,
+    env: BTreeMap<String, String> = BTreeMap::new(),
+        read_by: "variables", payloads: false, cluster: false, level: COMMANDS;
     /// Milliseconds between `SIGTERM` and `SIGKILL`, or `None` for the worker's default.
-    pub kill_after_ms: Option<u64>,
+    kill_after_ms: Option<u64> = None,
+        payloads: true, cluster: false, level: COMMANDS;
     /// The exit codes that mean success. Empty means only 0.
-    pub ok_codes: BTreeSet<u8>,
+    ok_codes: BTreeSet<u8> = BTreeSet::new(),
+        payloads: true, cluster: false, level: COMMANDS;
     /// The exit codes that fail the job without a retry. The state machine applies them, so they
     /// work with any worker. Requires [`crate::types::Level::GROUPS`].
-    pub final_codes: BTreeSet<u8>,
+    final_codes: BTreeSet<u8> = BTreeSet::new(),
+        payloads: true, cluster: false, level: GROUPS;
     /// The command's standard input.
     #[cfg_attr(feature = "server", schemars(rename = "stdin_bytes", with = "u32"))]
     #[cfg_attr(feature = "server", schemars(description = "The size of the standard input."))]
-    pub stdin: Option<Bytes>,
+    stdin: Option<Bytes> = None,
+        payloads: false, cluster: false, level: COMMANDS;
     /// How long an attempt may run without contact, or `None` for the cluster's default. Requires
     /// level 8.
     #[cfg_attr(feature = "server", schemars(skip))]
-    pub lease: Option<Lease>,
+    lease: Option<Lease> = None,
+        payloads: true, cluster: true, level: RESILIENCE;
     /// Fail the job wherever it would run again. Requires level 8.
-    pub at_most_once: bool,
+    at_most_once: bool = false,
+        payloads: true, cluster: true, level: RESILIENCE;
     /// How many of its worker's slots the job takes, or `None` for one. Requires level 8.
-    pub slots: Option<u32>,
+    slots: Option<u32> = None,
+        payloads: true, cluster: true, level: RESILIENCE;
     /// The resources that the job needs from its worker. Requires level 8.
     #[cfg_attr(feature = "server", schemars(with = "BTreeMap<String, u64>"))]
-    pub need: Needs,
-    /// Set only in an assignment, which serializes these details as keys of its own.
-    #[serde(skip)]
-    pub job: JobDetails,
+    need: Needs = Needs::NONE,
+        payloads: true, cluster: true, level: RESILIENCE;
 }
 
 /// What an [`Assignment`](crate::jobs::job::Assignment) tells a worker about the job. The details
@@ -137,21 +236,6 @@ impl JobDetails {
 }
 
 impl Setup {
-    /// The default setup.
-    pub const NONE: &Self = &Self {
-        chdir: None,
-        env: BTreeMap::new(),
-        kill_after_ms: None,
-        ok_codes: BTreeSet::new(),
-        final_codes: BTreeSet::new(),
-        stdin: None,
-        lease: None,
-        at_most_once: false,
-        slots: None,
-        need: Needs::NONE,
-        job: JobDetails::NONE,
-    };
-
     /// Wraps the setup in an `Arc`, or returns `None` for the default.
     #[must_use]
     pub fn shared(self) -> Option<Arc<Self>> {
@@ -171,36 +255,6 @@ impl Setup {
     #[must_use]
     pub fn is_final(&self, code: i32) -> bool {
         u8::try_from(code).is_ok_and(|code| self.final_codes.contains(&code))
-    }
-
-    /// Returns whether any field that is serialized differs from the default.
-    pub(crate) fn has_settings(&self) -> bool {
-        let Self { chdir, env, kill_after_ms, ok_codes, final_codes, stdin, .. } = self;
-        let has_list = !(env.is_empty() && ok_codes.is_empty() && final_codes.is_empty());
-        let has_value = chdir.is_some() || kill_after_ms.is_some() || stdin.is_some();
-        has_list || has_value || self.has_cluster_options()
-    }
-
-    /// Returns whether the setup has an option that the cluster applies, and not the worker.
-    pub(crate) fn has_cluster_options(&self) -> bool {
-        self.lease.is_some() || self.at_most_once || self.slots.is_some() || !self.need.is_empty()
-    }
-
-    /// Returns the settings that a payload job may use. The directory and the variables (`PATH`,
-    /// `LD_PRELOAD`) are excluded because they determine which code runs. Only the worker may
-    /// choose the code that handles a payload job.
-    #[must_use]
-    pub fn for_payload(&self) -> Self {
-        Self {
-            kill_after_ms: self.kill_after_ms,
-            ok_codes: self.ok_codes.clone(),
-            final_codes: self.final_codes.clone(),
-            lease: self.lease,
-            at_most_once: self.at_most_once,
-            slots: self.slots,
-            need: self.need.clone(),
-            ..Self::default()
-        }
     }
 
     /// Returns an error message if a payload job cannot use this setup.
@@ -293,55 +347,6 @@ pub fn variable_fault(name: &str, value: &str) -> Option<String> {
     };
     let quoted: String = name.chars().take(QUOTED_CHARS_MAX).collect();
     Some(format!("{quoted:?} {why}"))
-}
-
-/// A setup is always serialized as a map of its non-default fields, as options are.
-impl Serialize for Setup {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        macro_rules! entries {
-            ($($name:ident),*) => {{
-                let Self { $($name,)* job: _ } = self;
-                let count = 0 $(+ usize::from(*$name != Self::NONE.$name))*;
-                let mut map = serializer.serialize_map(Some(count))?;
-                $(if *$name != Self::NONE.$name {
-                    map.serialize_entry(stringify!($name), $name)?;
-                })*
-                map.end()
-            }};
-        }
-        entries!(
-            chdir,
-            env,
-            kill_after_ms,
-            ok_codes,
-            final_codes,
-            stdin,
-            lease,
-            at_most_once,
-            slots,
-            need
-        )
-    }
-}
-
-/// The strict form, which rejects unknown keys. This form is used when the command will be
-/// executed.
-#[derive(Deserialize)]
-#[serde(remote = "Setup", default = "Setup::default", deny_unknown_fields)]
-struct KnownSetup {
-    chdir: Option<String>,
-    #[serde(deserialize_with = "variables")]
-    env: BTreeMap<String, String>,
-    kill_after_ms: Option<u64>,
-    ok_codes: BTreeSet<u8>,
-    final_codes: BTreeSet<u8>,
-    stdin: Option<Bytes>,
-    lease: Option<Lease>,
-    at_most_once: bool,
-    slots: Option<u32>,
-    need: Needs,
-    #[serde(skip)]
-    job: JobDetails,
 }
 
 /// Deserializes a setup, rejecting unknown keys.

@@ -359,13 +359,7 @@ impl Options {
     /// Returns the lowest level that supports these options.
     #[must_use]
     pub fn level(&self) -> Level {
-        let has_final_codes = self.setup.as_ref().is_some_and(|it| !it.final_codes.is_empty());
-        if self.setup.as_ref().is_some_and(|setup| setup.has_cluster_options()) {
-            Level::RESILIENCE
-        } else if self.group.is_some()
-            || self.unique_until == UniqueUntil::Started
-            || has_final_codes
-        {
+        let own = if self.group.is_some() || self.unique_until == UniqueUntil::Started {
             Level::GROUPS
         } else if !self.meta.is_empty() || self.keep_output.is_some() || self.on_failure.is_some() {
             Level::RESULTS
@@ -373,13 +367,12 @@ impl Options {
             Level::ACCESS
         } else if self.replace {
             Level::CORRECTIONS
-        } else if self.setup.is_some() {
-            Level::COMMANDS
         } else if self.interruptions.is_some() {
             Level::INTERRUPTIONS
         } else {
             Level::FIRST
-        }
+        };
+        self.setup.as_ref().map_or(own, |setup| own.max(setup.level()))
     }
 
     /// Returns the job's slots and needs.

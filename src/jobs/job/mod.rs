@@ -13,7 +13,7 @@ use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, known};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, is_stdout_cut, limit_in_words};
-use crate::jobs::resources::{Needs, Resources};
+use crate::jobs::resources::Resources;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, GroupName, JobId, Level, Millis, QueueName, WorkerId};
 
@@ -432,9 +432,9 @@ pub(crate) fn with_details(setup: Option<Arc<Setup>>, job: JobDetails) -> Option
         return setup;
     }
     // A worker obeys the details, which the cluster has granted, and not the options.
-    let setup = setup.map(Arc::unwrap_or_clone).unwrap_or_default();
-    Setup { job, lease: None, at_most_once: false, slots: None, need: Needs::NONE, ..setup }
-        .shared()
+    let mut setup = setup.map(Arc::unwrap_or_clone).unwrap_or_default();
+    setup.clear_cluster_options();
+    Setup { job, ..setup }.shared()
 }
 
 /// The encoded form of an [`Assignment`]. The type parameters allow borrowing while encoding.
