@@ -6,6 +6,7 @@
 //! the module that it names: `net_text` by `net::text`, and `root` by the crate root. New code must
 //! not use these paths. `tests/released/paths.rs` checks that they compile.
 
+pub(crate) mod assignment;
 #[cfg(feature = "server")]
 mod inline_runner;
 #[cfg(feature = "server")]

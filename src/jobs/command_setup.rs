@@ -9,11 +9,11 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::lease::Lease;
-use crate::jobs::metadata::Metadata;
-use crate::jobs::resources::{Needs, Resources};
-use crate::types::{GroupName, Level};
+use crate::jobs::resources::Needs;
+use crate::types::Level;
+
+pub use crate::compat::assignment::JobDetails;
 
 /// The longest path that Linux accepts.
 pub const CHDIR_BYTES_MAX: usize = 4095;
@@ -91,12 +91,12 @@ macro_rules! setup {
 
             /// Returns whether any option differs from its default.
             pub(crate) fn has_settings(&self) -> bool {
-                [$(self.$name != Self::NONE.$name,)*].contains(&true)
+                $(self.$name != Self::NONE.$name)||*
             }
 
             /// Returns whether the setup has an option that the cluster applies.
             pub(crate) fn has_cluster_options(&self) -> bool {
-                [$(($cluster, self.$name != Self::NONE.$name),)*].contains(&(true, true))
+                $(($cluster && self.$name != Self::NONE.$name))||*
             }
 
             /// Resets the options that the cluster applies.
@@ -189,50 +189,6 @@ setup! {
     #[cfg_attr(feature = "server", schemars(with = "BTreeMap<String, u64>"))]
     need: Needs = Needs::NONE,
         payloads: true, cluster: true, level: RESILIENCE;
-}
-
-/// What an [`Assignment`](crate::jobs::job::Assignment) tells a worker about the job. The details
-/// are part of [`Setup`], because a new field in `Assignment` would break existing struct literals.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct JobDetails {
-    pub group: Option<GroupName>,
-    /// The job's `retries` option.
-    pub retries: u32,
-    /// How many retries remain if this attempt fails.
-    pub retries_left: u32,
-    /// The job's metadata.
-    pub meta: Metadata,
-    /// The job's `keep_output` option.
-    pub keep_output: Option<u32>,
-    /// The cron that submitted the job.
-    pub cron: Option<Arc<CronOrigin>>,
-    /// The attempt's lease at its start, if that is longer than 3 s.
-    pub lease_ms: Option<u64>,
-    /// The job's `at_most_once` option.
-    pub at_most_once: bool,
-    /// The job's `slots` option.
-    pub slots: Option<u32>,
-    /// The resources that the attempt has received.
-    pub resources: Resources,
-    /// The job has saved steps or cursors. Otherwise its worker need not read them.
-    pub has_checkpoints: bool,
-}
-
-impl JobDetails {
-    pub(crate) const NONE: Self = Self {
-        group: None,
-        retries: 0,
-        retries_left: 0,
-        meta: Metadata::NONE,
-        keep_output: None,
-        cron: None,
-        lease_ms: None,
-        at_most_once: false,
-        slots: None,
-        resources: Resources::NONE,
-        has_checkpoints: false,
-    };
 }
 
 impl Setup {

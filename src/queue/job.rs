@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::jobs::command_setup::JobDetails;
 use crate::jobs::dependencies::Members;
+use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{
-    Assignment, AttemptView, Body, ERROR_BYTES_MAX, JobView, NewJob, OUTPUT_BYTES_MAX, Status,
-    Verdict, with_details,
+    AttemptView, Body, ERROR_BYTES_MAX, JobView, NewJob, OUTPUT_BYTES_MAX, Status, Verdict,
 };
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::output_layout::Layout;
@@ -559,58 +558,33 @@ impl Job {
         past.map(Past::view).collect()
     }
 
-    /// Builds the assignment for a worker. `clean` means that the cluster starts commands in a
-    /// clean environment.
-    #[must_use]
-    pub fn assignment(&self, fence: Fence, whole: Whole<'_>, clean: bool) -> Assignment {
-        self.granted_assignment(fence, whole, clean, None, Resources::NONE)
-    }
-
-    /// Like [`Job::assignment`], for an attempt that may have a long lease and resources.
-    pub(in crate::queue) fn granted_assignment(
+    /// Builds the attempt for a worker. `clean` means that the cluster starts commands in a clean
+    /// environment.
+    pub(crate) fn granted_attempt(
         &self,
         fence: Fence,
         whole: Whole<'_>,
         clean: bool,
         lease_ms: Option<u64>,
         resources: Resources,
-    ) -> Assignment {
+    ) -> Attempt {
         let is_hidden = is_planted(Bug::AssignmentHidesSteps) && self.attempt == 1;
         let has_checkpoints = self.checkpoint_records().is_some() && !is_hidden;
+        let options = self.options();
         let details = match self.asked() {
-            Some(_) => JobDetails { lease_ms, resources, has_checkpoints, ..self.details() },
-            None => JobDetails { lease_ms, has_checkpoints, ..JobDetails::NONE },
+            Some(_) => JobDetails { resources, ..JobDetails::of(options, self.attempts_used()) },
+            None => JobDetails::NONE,
         };
-        Assignment {
+        Attempt {
             id: self.id,
             queue: self.queue.clone(),
             attempt: self.attempt,
             fence,
-            timeout_ms: self.options().timeout_ms,
-            body: self.unpack(whole),
-            setup: with_details(self.options().setup.clone(), details),
+            timeout_ms: options.timeout_ms,
+            setup: options.setup.clone(),
             clean: clean && self.kind == Kind::Command,
-        }
-    }
-
-    fn details(&self) -> JobDetails {
-        let retries = self.options().retries;
-        let retries_left = retries.saturating_sub(self.attempts_used().saturating_sub(1));
-        let Options { meta, keep_output, cron, .. } = self.options();
-        let (meta, keep_output, cron) = (meta.clone(), *keep_output, cron.clone());
-        let (group, at_most_once) = (self.group().cloned(), self.options().is_at_most_once());
-        JobDetails {
-            group,
-            retries,
-            retries_left,
-            meta,
-            keep_output,
-            cron,
-            lease_ms: None,
-            at_most_once,
-            slots: self.options().setup.as_ref().and_then(|setup| setup.slots),
-            resources: Resources::NONE,
-            has_checkpoints: false,
+            details: JobDetails { lease_ms, has_checkpoints, ..details },
+            body: self.unpack(whole),
         }
     }
 

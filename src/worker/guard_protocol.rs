@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::command_setup::Setup;
-use crate::jobs::job::{Assignment, Body, Verdict};
+use crate::jobs::job::attempt::Attempt;
+use crate::jobs::job::{Body, Verdict};
 use crate::jobs::resources::{MEMORY, Resource, Usage};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::worker::clock::Moment;
@@ -138,7 +139,7 @@ pub struct Start {
     pub queue: QueueName,
     /// For `worker --exec`, `stdin` is the payload, and may be as large as any payload.
     pub setup: Setup,
-    /// See [`Assignment::clean`].
+    /// Set if the cluster starts commands in a clean environment by default.
     pub clean: bool,
     pub group: Option<GroupName>,
     /// The job's `keep_output` option.
@@ -157,11 +158,9 @@ pub struct Start {
 impl Start {
     /// Builds a `Start` for a command job. If `exec` is set, the `Start` runs `exec` instead, with
     /// the job's payload as stdin. Returns `None` if the job has the wrong kind of body.
-    #[must_use]
-    pub fn of(assignment: Assignment, exec: Option<&[String]>) -> Option<Self> {
-        let (group, lease_ms) = (assignment.details().group.clone(), assignment.details().lease_ms);
-        let Assignment { id: job, queue, attempt, fence, timeout_ms, setup, clean, body } =
-            assignment;
+    pub(crate) fn for_attempt(whole: Attempt, exec: Option<&[String]>) -> Option<Self> {
+        let Attempt { id: job, queue, attempt, fence, timeout_ms, setup, clean, details, body } =
+            whole;
         let asked = setup.as_deref().unwrap_or(Setup::NONE);
         let (argv, setup, clean) = match (body, exec) {
             (Body::Command(argv), None) => (argv, asked.clone(), clean),
@@ -170,10 +169,9 @@ impl Start {
             }
             (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
         };
-        let mut variables = job_variables::of(&asked.job.meta, asked.job.cron.as_deref());
-        variables.extend(job_variables::of_grant(asked.job.slots, &asked.job.resources));
-        let memory_limit_bytes = asked.job.resources.get(MEMORY).map(Resource::amount);
-        let keep_output = asked.job.keep_output;
+        let mut variables = job_variables::of(&details.meta, details.cron.as_deref());
+        variables.extend(job_variables::of_grant(details.slots, &details.resources));
+        let memory_limit_bytes = details.resources.get(MEMORY).map(Resource::amount);
         Some(Self {
             fence,
             job,
@@ -183,20 +181,12 @@ impl Start {
             queue,
             setup,
             clean,
-            group,
-            keep_output,
+            group: details.group,
+            keep_output: details.keep_output,
             variables,
-            lease_ms,
+            lease_ms: details.lease_ms,
             memory_limit_bytes,
         })
-    }
-}
-
-impl Assignment {
-    /// Returns the job's own grace period for an [`Order::Kill`], if any.
-    #[must_use]
-    pub fn kill_after(&self) -> Option<Duration> {
-        self.setup.as_ref()?.kill_after_ms.map(Duration::from_millis)
     }
 }
 
@@ -328,6 +318,7 @@ mod tests {
     use super::*;
     use crate::collections::CollectExt;
     use crate::jobs::command_setup::ENV_COUNT_MAX;
+    use crate::jobs::job::Assignment;
 
     fn start(words: &[&str]) -> Order {
         let argv = words.iter().map(ToString::to_string).collect();

@@ -15,10 +15,11 @@ use crate::client::worker::job_log::JobLog;
 use crate::client::worker::ledger::Ledger;
 use crate::client::worker::scope::Scope;
 use crate::client::worker_protocol::Overtime;
-use crate::jobs::command_setup::{JobDetails, KILL_AFTER_MS_DEFAULT};
+use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
-use crate::jobs::job::{Assignment, Status, Verdict};
+use crate::jobs::job::attempt::{Attempt, JobDetails};
+use crate::jobs::job::{Status, Verdict};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::output_limit;
 use crate::jobs::resources::Resources;
@@ -255,7 +256,7 @@ impl ContextHandle {
 impl Context {
     /// Creates both ends for an assignment. `wake` notifies the worker of pending updates.
     pub(crate) fn new(
-        assignment: &Assignment,
+        assignment: &Attempt,
         inputs: InputSource,
         lease: Lease,
         wake: mpsc::Sender<()>,
@@ -268,7 +269,7 @@ impl Context {
             attempt: assignment.attempt,
             fence: assignment.fence,
             timeout: assignment.timeout_ms.map(Duration::from_millis),
-            details: assignment.details().clone(),
+            details: assignment.details.clone(),
             inputs,
             over: over.shared(),
             abandoned: AtomicU8::new(0),
@@ -519,7 +520,7 @@ mod tests {
 
     fn context() -> (Context, ContextHandle, mpsc::Receiver<()>) {
         let (wake, woken) = mpsc::channel(1);
-        let assignment = Assignment {
+        let assignment = Attempt {
             id: JobId([1; 16]),
             queue: QueueName::default(),
             attempt: 1,
@@ -528,6 +529,7 @@ mod tests {
             body: Body::Payload(bytes::Bytes::new()),
             setup: None,
             clean: false,
+            details: JobDetails::NONE,
         };
         let lease = Lease::default();
         lease.set(Moment::NEVER);

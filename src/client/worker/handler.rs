@@ -15,7 +15,8 @@ use crate::client::worker::failure::Failure;
 use crate::client::worker::panic_trace;
 use crate::client::worker::redaction::redact;
 use crate::client::worker::returns::{HandlerError, Returns};
-use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, Verdict};
+use crate::jobs::job::attempt::Attempt;
+use crate::jobs::job::{Body, ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
 use crate::tasks;
@@ -85,7 +86,7 @@ where
 pub(crate) fn run(
     handlers: &Handlers,
     context: Context,
-    assignment: Assignment,
+    assignment: Attempt,
 ) -> BoxFuture<'static, Option<Ended>> {
     let why = match (handlers.get(&assignment.queue), assignment.body) {
         (Some(handler), Body::Payload(payload)) => {
@@ -154,11 +155,12 @@ mod tests {
     use super::*;
     use crate::client::inputs::InputSource;
     use crate::jobs::job::OUTPUT_BYTES_MAX;
+    use crate::jobs::job::attempt::JobDetails;
     use crate::types::{Fence, JobId};
 
-    fn assignment(body: Body) -> Assignment {
+    fn assignment(body: Body) -> Attempt {
         let queue = QueueName::new("mail").unwrap();
-        Assignment {
+        Attempt {
             id: JobId([1; 16]),
             queue,
             attempt: 1,
@@ -167,6 +169,7 @@ mod tests {
             body,
             setup: None,
             clean: false,
+            details: JobDetails::NONE,
         }
     }
 

@@ -51,7 +51,8 @@ use crate::client::worker::scope::ScopeGuard;
 use crate::client::worker_protocol::{
     Ask, Interruption, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
 };
-use crate::jobs::job::{Assignment, Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::job::attempt;
+use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
@@ -545,7 +546,7 @@ impl WorkerLoop {
     }
 
     /// Passes the handler to the executor, so that it never delays the protocol.
-    fn start(&mut self, assignment: Assignment) {
+    fn start(&mut self, assignment: attempt::Attempt) {
         let fence = assignment.fence;
         let (context, hold) = Context::new(
             &assignment,

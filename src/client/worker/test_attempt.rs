@@ -8,9 +8,9 @@ use crate::client::inputs::InputSource;
 use crate::client::job::{Job, new_id};
 use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease};
-use crate::jobs::command_setup::JobDetails;
 use crate::jobs::dependencies::inputs::Input;
-use crate::jobs::job::{Assignment, NewJob, Status, with_details};
+use crate::jobs::job::attempt::{Attempt, JobDetails};
+use crate::jobs::job::{NewJob, Status};
 use crate::jobs::resources::Resource;
 use crate::types::Fence;
 
@@ -116,27 +116,17 @@ impl TestAttempt {
     fn start(job: NewJob, attempt: u32, inputs: Vec<Input>) -> Self {
         let options = job.options.as_deref().cloned().unwrap_or_default();
         let needs = options.setup.iter().flat_map(|setup| setup.need.iter());
-        let details = JobDetails {
-            group: options.group,
-            retries: options.retries,
-            retries_left: options.retries.saturating_sub(attempt.saturating_sub(1)),
-            meta: options.meta,
-            keep_output: options.keep_output,
-            cron: None,
-            lease_ms: None,
-            at_most_once: options.setup.as_ref().is_some_and(|setup| setup.at_most_once),
-            slots: options.setup.as_ref().and_then(|setup| setup.slots),
-            resources: needs.map(|(name, it)| (name.to_owned(), Resource::Amount(it))).collect(),
-            has_checkpoints: false,
-        };
-        let assignment = Assignment {
+        let resources = needs.map(|(name, it)| (name.to_owned(), Resource::Amount(it))).collect();
+        let details = JobDetails { resources, ..JobDetails::of(&options, attempt) };
+        let assignment = Attempt {
             id: job.id,
             queue: job.queue.clone(),
             attempt,
             fence: Fence(attempt.into()),
             timeout_ms: options.timeout_ms,
             body: job.body.clone(),
-            setup: with_details(options.setup, details),
+            setup: options.setup,
+            details,
             clean: false,
         };
         let lease = Lease::default();

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use crate::client::moment::Moment;
 use crate::client::worker::context::Abandoned;
-use crate::client::worker_protocol::{Attempt, Interruption, Order, Running, Runs, WorkerProtocol};
+use crate::client::worker_protocol::{
+    AttemptState, Interruption, Order, Running, Runs, WorkerProtocol,
+};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::{AttemptReport, NextStep};
@@ -25,7 +27,7 @@ const ENDING_HANDLERS_MAX: usize = 4096;
 /// An attempt that the worker has abandoned, and that has not stopped yet.
 #[derive(Debug)]
 pub(super) struct Ending {
-    pub(super) attempt: Attempt,
+    pub(super) attempt: AttemptState,
     why: Interruption,
     /// The incarnation that abandoned the attempt.
     abandoned_by: Incarnation,
@@ -140,7 +142,7 @@ impl WorkerProtocol {
     fn report_interruption(
         &mut self,
         fence: Fence,
-        attempt: &Attempt,
+        attempt: &AttemptState,
         why: Interruption,
         output: Option<Verdict>,
     ) {
@@ -155,7 +157,7 @@ impl WorkerProtocol {
     pub(super) fn queue_report(
         &mut self,
         fence: Fence,
-        attempt: &Attempt,
+        attempt: &AttemptState,
         verdict: Verdict,
         next: NextStep,
     ) {
@@ -170,7 +172,7 @@ impl WorkerProtocol {
     }
 
     /// Forgets a running or ending attempt.
-    pub(super) fn remove(&mut self, fence: Fence) -> Option<Attempt> {
+    pub(super) fn remove(&mut self, fence: Fence) -> Option<AttemptState> {
         let running = self.running.remove(&fence).map(|it| it.attempt);
         let attempt = running.or_else(|| self.ending.remove(&fence).map(|it| it.attempt))?;
         self.notes.forget(fence);
@@ -223,7 +225,8 @@ impl WorkerProtocol {
     /// Stops the attempts at once, because their incarnation is about to end. If the worker's lease
     /// has expired, the leased attempts continue.
     pub(super) fn abandon_all(&mut self, why: Interruption, now: Moment) {
-        let is_spared = |it: &Attempt| why == Interruption::LeaseExpired && it.overtime().is_some();
+        let is_spared =
+            |it: &AttemptState| why == Interruption::LeaseExpired && it.overtime().is_some();
         let running = self.running.iter().map(|(fence, it)| (fence, &it.attempt));
         let ending = self.ending.iter().filter(|(_, it)| !it.is_awaited && !it.is_reported);
         let all = running.chain(ending.map(|(fence, it)| (fence, &it.attempt)));

@@ -7,12 +7,12 @@
 use crate::client::moment::Moment;
 use crate::client::worker::context::Abandoned;
 use crate::client::worker_protocol::attempt_ends::Ending;
-use crate::client::worker_protocol::{Attempt, Interruption, Order, Overtime, WorkerProtocol};
+use crate::client::worker_protocol::{AttemptState, Interruption, Order, Overtime, WorkerProtocol};
 use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease};
 use crate::types::{Fence, JobId};
 use crate::wire::message::Withdrawn;
 
-impl Attempt {
+impl AttemptState {
     /// Returns `None` unless the attempt is leased.
     pub(super) fn overtime(&self) -> Option<Overtime> {
         Overtime::of(self.lease_ms, self.kill_after_ms)
@@ -103,7 +103,7 @@ impl WorkerProtocol {
             let why = Abandoned::by(status);
             let running = self.running.get(&fence).map(|it| &it.attempt);
             let attempt = running.or(self.ending.get(&fence).map(|it| &it.attempt));
-            match attempt.and_then(Attempt::overtime).filter(|_| why == Abandoned::Cancelled) {
+            match attempt.and_then(AttemptState::overtime).filter(|_| why == Abandoned::Cancelled) {
                 // The new lease may not cover this attempt, so the old one bounds its cleanup.
                 Some(overtime) => {
                     let kill_at = self.lease_end.after(overtime.kill);

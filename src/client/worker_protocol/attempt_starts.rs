@@ -6,9 +6,10 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{
-    Ask, Attempt, CALL_TIME, Order, Running, Runs, Source, Waiting, WorkerProtocol,
+    Ask, AttemptState, CALL_TIME, Order, Running, Runs, Source, Waiting, WorkerProtocol,
 };
 use crate::jobs::job::Assignment;
+use crate::jobs::job::attempt::Attempt;
 use crate::jobs::resources::Resources;
 use crate::wire::message::{RESERVE_JOBS_MAX, Reply, Request};
 
@@ -59,6 +60,7 @@ impl WorkerProtocol {
 
     /// Accepts an assignment for this incarnation, unless it is a duplicate.
     pub(crate) fn receive(&mut self, assignment: Assignment) {
+        let assignment = Attempt::from(assignment);
         if assignment.fence <= self.session.received {
             return;
         }
@@ -100,7 +102,7 @@ impl WorkerProtocol {
             };
             match (is_due.then(|| self.session.waiting.remove(index)).flatten(), obstacle) {
                 (Some(Waiting { assignment, .. }), Some(why)) => {
-                    let attempt = Attempt::of(&assignment, self.incarnation);
+                    let attempt = AttemptState::of(&assignment, self.incarnation);
                     log::warn!("returning job {}: {why}", assignment.id);
                     self.report_unstarted(assignment.fence, &attempt, why);
                 }
@@ -111,11 +113,11 @@ impl WorkerProtocol {
     }
 
     /// Says why a job must wait for an attempt that the cluster considers over.
-    fn obstacle(&self, assignment: &Assignment) -> Option<&'static str> {
+    fn obstacle(&self, assignment: &Attempt) -> Option<&'static str> {
         if self.jobs.contains(&assignment.id) {
             return Some("an earlier attempt was still running on its worker");
         }
-        let own = &assignment.details().resources;
+        let own = &assignment.details.resources;
         let count = |resources: &Resources, name: &str, device: &String| {
             resources
                 .get(name)
@@ -130,16 +132,16 @@ impl WorkerProtocol {
             .then_some("another job was still using its device")
     }
 
-    fn start_one(&mut self, assignment: Assignment, now: Moment) {
+    fn start_one(&mut self, assignment: Attempt, now: Moment) {
         let timeout = assignment.timeout_ms.filter(|_| self.profile.runs == Runs::Handlers);
         let timeout = timeout.map(Duration::from_millis);
         let running = Running {
-            attempt: Attempt::of(&assignment, self.incarnation),
+            attempt: AttemptState::of(&assignment, self.incarnation),
             times_out: timeout.map(|timeout| (now.after(timeout), timeout)),
             extension: Duration::ZERO,
         };
         self.jobs.insert(assignment.id);
-        let resources = Some(&assignment.details().resources).filter(|it| !it.is_empty());
+        let resources = Some(&assignment.details.resources).filter(|it| !it.is_empty());
         self.grants.extend(resources.map(|resources| (assignment.fence, resources.clone())));
         self.running.insert(assignment.fence, running);
         self.orders.push(Order::Start(assignment));

@@ -34,7 +34,8 @@ use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::progress_throttle::ProgressThrottle;
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::intake::Extension;
-use crate::jobs::job::{Assignment, Serves};
+use crate::jobs::job::Serves;
+use crate::jobs::job::attempt::Attempt;
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::AttemptReport;
 use crate::jobs::options::Tags;
@@ -121,7 +122,7 @@ pub(crate) enum Order {
     /// Make this call, and pass the result to `WorkerProtocol::heard`.
     Call { ask: Ask, request: Request, timeout: Duration },
     /// Run this job, then call `WorkerProtocol::ended` or `WorkerProtocol::interrupted`.
-    Start(Assignment),
+    Start(Attempt),
     /// This attempt's lease has grown to so many milliseconds.
     Prolong(Fence, u64),
     /// Stop this attempt, because the worker no longer owns it. Call `WorkerProtocol::stopped` once
@@ -161,7 +162,7 @@ pub struct StopReport {
 
 /// What the worker remembers of an assignment.
 #[derive(Clone, Copy, Debug)]
-struct Attempt {
+struct AttemptState {
     job: JobId,
     received_by: Incarnation,
     lease_ms: Option<u64>,
@@ -173,14 +174,14 @@ struct Attempt {
     usage: Usage,
 }
 
-impl Attempt {
-    fn of(assignment: &Assignment, received_by: Incarnation) -> Self {
+impl AttemptState {
+    fn of(assignment: &Attempt, received_by: Incarnation) -> Self {
         Self {
             job: assignment.id,
             received_by,
-            lease_ms: assignment.details().lease_ms,
+            lease_ms: assignment.details.lease_ms,
             kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
-            is_at_most_once: assignment.details().at_most_once,
+            is_at_most_once: assignment.details.at_most_once,
             has_steps: false,
             usage: Usage::default(),
         }
@@ -193,7 +194,7 @@ impl Attempt {
 
 #[derive(Debug)]
 struct Waiting {
-    assignment: Assignment,
+    assignment: Attempt,
     /// Set if an earlier attempt of the job, or one that has its device, is still running here. The
     /// worker returns the job unless that attempt stops by this time.
     returns_at: Option<Moment>,
@@ -201,7 +202,7 @@ struct Waiting {
 
 #[derive(Clone, Copy, Debug)]
 struct Running {
-    attempt: Attempt,
+    attempt: AttemptState,
     /// The deadline, and the timeout's length.
     times_out: Option<(Moment, Duration)>,
     /// How much the handler has added to the timeout.

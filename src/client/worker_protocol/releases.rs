@@ -4,9 +4,10 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::lease::is_over;
-use crate::client::worker_protocol::{Ask, Attempt, CALL_TIME, WorkerProtocol};
+use crate::client::worker_protocol::{Ask, AttemptState, CALL_TIME, WorkerProtocol};
 use crate::jobs::command::Release;
-use crate::jobs::job::{Assignment, ERROR_BYTES_MAX, Verdict};
+use crate::jobs::job::attempt::Attempt;
+use crate::jobs::job::{ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::types::Fence;
 use crate::wire::message::{Reply, Request};
@@ -23,13 +24,17 @@ impl WorkerProtocol {
     }
 
     /// Returns a job that was waiting for a slot.
-    pub(super) fn return_waiting(&mut self, assignment: &Assignment, why: &str) {
-        self.return_unstarted(assignment.fence, &Attempt::of(assignment, self.incarnation), why);
+    pub(super) fn return_waiting(&mut self, assignment: &Attempt, why: &str) {
+        self.return_unstarted(
+            assignment.fence,
+            &AttemptState::of(assignment, self.incarnation),
+            why,
+        );
     }
 
     /// Returns a job that never started. A release is enough for an ordinary job. It would fail an
     /// at-most-once job, and would not reach a leased attempt whose incarnation has ended.
-    pub(super) fn return_unstarted(&mut self, fence: Fence, attempt: &Attempt, why: &str) {
+    pub(super) fn return_unstarted(&mut self, fence: Fence, attempt: &AttemptState, why: &str) {
         if attempt.is_at_most_once || attempt.overtime().is_some() {
             self.report_unstarted(fence, attempt, why);
         } else if attempt.received_by == self.incarnation || self.supports_leases {
@@ -38,7 +43,7 @@ impl WorkerProtocol {
     }
 
     /// Releases the job instead if the cluster does not support such reports.
-    pub(super) fn report_unstarted(&mut self, fence: Fence, attempt: &Attempt, why: &str) {
+    pub(super) fn report_unstarted(&mut self, fence: Fence, attempt: &AttemptState, why: &str) {
         if !self.supports_leases {
             return self.session.released.push((attempt.job, fence));
         }

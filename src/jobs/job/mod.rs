@@ -1,22 +1,24 @@
 //! Jobs as they are submitted, assigned, reported and shown.
 
+pub(crate) mod attempt;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-use crate::jobs::command_setup::{JobDetails, SLOTS_MAX, Setup};
-use crate::jobs::cron_origin::CronOrigin;
+use crate::jobs::command_setup::SLOTS_MAX;
+#[cfg(feature = "server")]
+use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
-use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, known};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, is_stdout_cut, limit_in_words};
-use crate::jobs::resources::Resources;
 use crate::msgpack::unpack::list;
-use crate::types::{Fence, GroupName, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 
+pub use crate::compat::assignment::Assignment;
 pub use crate::jobs::output_limit::OUTPUT_BYTES_MAX;
 pub use crate::jobs::status::Status;
 
@@ -399,165 +401,6 @@ pub struct AttemptView {
     pub exit_code: Option<i32>,
     /// Why it failed.
     pub error: String,
-}
-
-/// One job handed to a worker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Assignment {
-    pub id: JobId,
-    pub queue: QueueName,
-    pub attempt: u32,
-    /// The fencing token that every report on this attempt must carry.
-    pub fence: Fence,
-    /// After this time, the worker stops the attempt and reports a failure.
-    pub timeout_ms: Option<u64>,
-    /// `None` means the default setup, and no [`Assignment::details`].
-    pub setup: Option<Arc<Setup>>,
-    /// Set if this job is a command and the cluster's default is a clean environment.
-    pub clean: bool,
-    pub body: Body,
-}
-
-impl Assignment {
-    /// Returns the job's group, retries, metadata, output limit and cron.
-    #[must_use]
-    pub fn details(&self) -> &JobDetails {
-        &self.setup.as_deref().unwrap_or(Setup::NONE).job
-    }
-}
-
-/// Returns the setup of an assignment: the job's own setup, plus its details.
-pub(crate) fn with_details(setup: Option<Arc<Setup>>, job: JobDetails) -> Option<Arc<Setup>> {
-    if job == JobDetails::NONE && !setup.as_ref().is_some_and(|setup| setup.has_cluster_options()) {
-        return setup;
-    }
-    // A worker obeys the details, which the cluster has granted, and not the options.
-    let mut setup = setup.map(Arc::unwrap_or_clone).unwrap_or_default();
-    setup.clear_cluster_options();
-    Setup { job, ..setup }.shared()
-}
-
-/// The encoded form of an [`Assignment`]. The type parameters allow borrowing while encoding.
-#[derive(Serialize, Deserialize)]
-struct AssignmentBody<Q, B> {
-    id: JobId,
-    queue: Q,
-    attempt: u32,
-    fence: Fence,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    timeout_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    setup: Option<Arc<Setup>>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    clean: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    group: Option<GroupName>,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    retries: u32,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    retries_left: u32,
-    #[serde(default, skip_serializing_if = "Metadata::is_empty")]
-    meta: Metadata,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    keep_output: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    cron: Option<Arc<CronOrigin>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    lease_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    at_most_once: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    slots: Option<u32>,
-    #[serde(default, skip_serializing_if = "Resources::is_empty")]
-    resources: Resources,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    has_checkpoints: bool,
-    body: B,
-}
-
-impl Serialize for Assignment {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let JobDetails {
-            group,
-            retries,
-            retries_left,
-            meta,
-            keep_output,
-            cron,
-            lease_ms,
-            at_most_once,
-            slots,
-            resources,
-            has_checkpoints,
-        } = self.details().clone();
-        let Self { id, ref queue, attempt, fence, timeout_ms, ref setup, clean, ref body } = *self;
-        let setup = setup.clone().filter(|setup| setup.has_settings());
-        AssignmentBody {
-            id,
-            queue,
-            attempt,
-            fence,
-            timeout_ms,
-            setup,
-            clean,
-            group,
-            retries,
-            retries_left,
-            meta,
-            keep_output,
-            cron,
-            lease_ms,
-            at_most_once,
-            slots,
-            resources,
-            has_checkpoints,
-            body,
-        }
-        .serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Assignment {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let AssignmentBody {
-            id,
-            queue,
-            attempt,
-            fence,
-            timeout_ms,
-            setup,
-            clean,
-            group,
-            retries,
-            retries_left,
-            meta,
-            keep_output,
-            cron,
-            lease_ms,
-            at_most_once,
-            slots,
-            resources,
-            has_checkpoints,
-            body,
-        } = AssignmentBody::deserialize(deserializer)?;
-        let setup = with_details(
-            setup,
-            JobDetails {
-                group,
-                retries,
-                retries_left,
-                meta,
-                keep_output,
-                cron,
-                lease_ms,
-                at_most_once,
-                slots,
-                resources,
-                has_checkpoints,
-            },
-        );
-        Ok(Self { id, queue, attempt, fence, timeout_ms, setup, clean, body })
-    }
 }
 
 /// What kind of jobs a worker takes.

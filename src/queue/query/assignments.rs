@@ -98,7 +98,7 @@ impl Machine {
             let Some(whole) = body(job) else { return (assignments, false) };
             let lease_ms = self.leases.get(job.id).map(|attempt| attempt.lease_ms);
             let clean = self.starts_clean;
-            assignments.push(job.granted_assignment(fence, whole, clean, lease_ms, resources));
+            assignments.push(job.granted_attempt(fence, whole, clean, lease_ms, resources).into());
         }
         (assignments, true)
     }

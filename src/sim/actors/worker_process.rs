@@ -154,7 +154,7 @@ impl Process {
                             return Err(format!("starts job {} beside its own handler", job.id));
                         }
                         let others = handlers.values().map(|(_, ends)| ends.saturating_sub(now));
-                        let takes = habits.takes(job.details().lease_ms.is_some(), others, rng);
+                        let takes = habits.takes(job.details.lease_ms.is_some(), others, rng);
                         let ends = if hangs(job.id) { u64::MAX } else { now + takes };
                         handlers.insert(job.fence, (job.id, ends));
                     }

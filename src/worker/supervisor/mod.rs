@@ -24,7 +24,7 @@ use crate::client::worker_protocol;
 use crate::client::worker_protocol::{
     Ask, Interruption, Overtime, Profile, Source, StopReport, WorkerProtocol,
 };
-use crate::jobs::job::{Assignment, Verdict};
+use crate::jobs::job::{Verdict, attempt};
 use crate::jobs::resources::Usage;
 use crate::replica::view::{Deaths, Notice};
 use crate::types::{Fence, Incarnation, JobId};
@@ -360,10 +360,10 @@ impl Supervisor {
     }
 
     /// Gives a job a slot. Probation applies if workers have died while running the job.
-    fn admit(&mut self, assignment: Assignment, now: Moment) {
+    fn admit(&mut self, assignment: attempt::Attempt, now: Moment) {
         let (job, fence) = (assignment.id, assignment.fence);
-        let is_at_most_once = assignment.details().at_most_once;
-        let Some(mut start) = Start::of(assignment, self.exec.as_deref()) else {
+        let is_at_most_once = assignment.details.at_most_once;
+        let Some(mut start) = Start::for_attempt(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
             return self.protocol.ended(fence, Verdict::failed(error.into()), now);
         };

@@ -4,6 +4,7 @@ use super::*;
 use crate::client::worker_protocol::{Runs, Timing};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::Assignment;
 use crate::jobs::job::{Body, Serves};
 use crate::jobs::lease::{AttemptLease, ProcessSecret};
 use crate::jobs::next_step::NextStep;

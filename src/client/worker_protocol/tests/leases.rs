@@ -202,7 +202,7 @@ fn job_waits_for_its_earlier_attempt() {
         beat(&mut protocol, news(Intake::Open, &[(7, Some(Status::Pending))]));
         protocol.receive(Assignment { fence: Fence(8), ..assignment(7) });
         protocol.receive(assignment(9));
-        assert!(protocol.step(at(1000)).contains(&Order::Start(assignment(9))));
+        assert!(protocol.step(at(1000)).contains(&Order::Start(assignment(9).into())));
         (2..=10).for_each(|_| drop(beat(&mut protocol, ack())));
         assert!(!protocol.running.contains_key(&Fence(8)) && !protocol.reports_wait());
         if earlier_stops {

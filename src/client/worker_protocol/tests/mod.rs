@@ -13,6 +13,7 @@ use crate::client::error::Story;
 use crate::jobs::command::Registration;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::Assignment;
 use crate::jobs::job::{Body, Status, Verdict};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::resources::Resources;

@@ -21,8 +21,9 @@ use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::duration::in_words;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{
-    Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
+    ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
     WORKER_SLOTS_MAX, exit_error,
 };
 use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease, Process, ProcessSecret};
@@ -273,11 +274,15 @@ struct AssignedShape {
     body: BodyShape,
 }
 
-impl From<&Assignment> for AssignedShape {
-    fn from(assignment: &Assignment) -> Self {
-        let Assignment { id, queue, attempt, fence, timeout_ms, body, setup, clean: _ } =
-            assignment;
-        let details = assignment.details();
+impl From<&Attempt> for AssignedShape {
+    fn from(whole: &Attempt) -> Self {
+        let Attempt { id, queue, attempt, fence, timeout_ms, body, setup, details, clean: _ } =
+            whole;
+        // The setup's keys are flattened into the assignment.
+        let has_setup = setup.is_some() || *details != JobDetails::NONE;
+        let (at_most_once, slots) = (details.at_most_once, details.slots);
+        let setup = setup.as_deref().unwrap_or(Setup::NONE);
+        let setup = has_setup.then(|| Arc::new(Setup { at_most_once, slots, ..setup.clone() }));
         Self {
             id: id.to_string(),
             queue: queue.to_string(),
@@ -294,14 +299,7 @@ impl From<&Assignment> for AssignedShape {
             lease_ms: details.lease_ms.map(Number),
             resources: details.resources.clone(),
             has_checkpoints: details.has_checkpoints,
-            // The setup's keys are flattened into the assignment.
-            setup: setup.as_deref().map(|setup| {
-                SetupShape(Arc::new(Setup {
-                    at_most_once: details.at_most_once,
-                    slots: details.slots,
-                    ..setup.clone()
-                }))
-            }),
+            setup: setup.map(SetupShape),
             body: BodyShape::from(body),
         }
     }
@@ -357,7 +355,7 @@ async fn assignments(
     else {
         return Err(misplaced());
     };
-    Ok(jobs.iter().map(AssignedShape::from).collect())
+    Ok(jobs.into_iter().map(|job| AssignedShape::from(&Attempt::from(job))).collect())
 }
 
 /// Sends a heartbeat, and returns the worker's intake setting, withdrawn jobs and long leases.

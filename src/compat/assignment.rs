@@ -1,0 +1,115 @@
+//! The released form of an [`Attempt`].
+//!
+//! [`Assignment`] is exhaustive, so an attempt's details travel in the `job` field of its setup.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::jobs::command_setup::Setup;
+use crate::jobs::job::Body;
+use crate::jobs::job::attempt::{Attempt, AttemptBody};
+use crate::types::{Fence, JobId, QueueName};
+
+pub use crate::jobs::job::attempt::JobDetails;
+
+/// One job handed to a worker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    pub id: JobId,
+    pub queue: QueueName,
+    pub attempt: u32,
+    /// The fencing token that every report on this attempt must carry.
+    pub fence: Fence,
+    /// After this time, the worker stops the attempt and reports a failure.
+    pub timeout_ms: Option<u64>,
+    /// `None` means the default setup, and no [`Assignment::details`].
+    pub setup: Option<Arc<Setup>>,
+    /// Set if this job is a command and the cluster's default is a clean environment.
+    pub clean: bool,
+    pub body: Body,
+}
+
+impl Assignment {
+    /// Returns the job's group, retries, metadata, output limit and cron.
+    #[must_use]
+    pub fn details(&self) -> &JobDetails {
+        &self.setup.as_deref().unwrap_or(Setup::NONE).job
+    }
+}
+
+impl From<Attempt> for Assignment {
+    fn from(whole: Attempt) -> Self {
+        let Attempt { id, queue, attempt, fence, timeout_ms, mut setup, clean, details, body } =
+            whole;
+        if details != JobDetails::NONE || setup.as_deref().is_some_and(Setup::has_cluster_options) {
+            let mut own = setup.map(Arc::unwrap_or_clone).unwrap_or_default();
+            // A worker obeys the details, which the cluster has granted, and not the options.
+            own.clear_cluster_options();
+            setup = Setup { job: details, ..own }.shared();
+        }
+        Self { id, queue, attempt, fence, timeout_ms, setup, clean, body }
+    }
+}
+
+impl From<Assignment> for Attempt {
+    fn from(assignment: Assignment) -> Self {
+        let Assignment { id, queue, attempt, fence, timeout_ms, mut setup, clean, body } =
+            assignment;
+        let packed = setup.as_mut().filter(|setup| setup.job != JobDetails::NONE);
+        let details =
+            packed.map_or(JobDetails::NONE, |setup| std::mem::take(&mut Arc::make_mut(setup).job));
+        let setup = setup.filter(|setup| setup.has_settings());
+        Self { id, queue, attempt, fence, timeout_ms, setup, clean, details, body }
+    }
+}
+
+impl Serialize for Assignment {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        AttemptBody::from(Attempt::from(self.clone())).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Assignment {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Attempt::from(AttemptBody::deserialize(deserializer)?).into())
+    }
+}
+
+#[cfg(feature = "server")]
+mod server {
+    use std::time::Duration;
+
+    use super::Assignment;
+    use crate::jobs::resources::Resources;
+    use crate::queue::job::Job;
+    use crate::queue::payload_store::Whole;
+    use crate::types::Fence;
+    use crate::worker::guard_protocol::Start;
+
+    impl Assignment {
+        /// Returns the job's own grace period for being stopped, if any.
+        #[must_use]
+        pub fn kill_after(&self) -> Option<Duration> {
+            self.setup.as_ref()?.kill_after_ms.map(Duration::from_millis)
+        }
+    }
+
+    impl Job {
+        /// Builds the assignment for a worker. `clean` means that the cluster starts commands in a
+        /// clean environment.
+        #[must_use]
+        pub fn assignment(&self, fence: Fence, whole: Whole<'_>, clean: bool) -> Assignment {
+            self.granted_attempt(fence, whole, clean, None, Resources::NONE).into()
+        }
+    }
+
+    impl Start {
+        /// Builds a `Start` for a command job, or one that runs `exec` for a payload. Returns
+        /// `None` if the job has the wrong kind of body.
+        #[must_use]
+        pub fn of(assignment: Assignment, exec: Option<&[String]>) -> Option<Self> {
+            Self::for_attempt(assignment.into(), exec)
+        }
+    }
+}

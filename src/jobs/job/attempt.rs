@@ -1,0 +1,129 @@
+//! An attempt as its worker gets it, and its encoding (`wire-spec.md` §12, `RESERVE`).
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::command_setup::Setup;
+use crate::jobs::cron_origin::CronOrigin;
+use crate::jobs::job::{Body, is_zero};
+use crate::jobs::metadata::Metadata;
+use crate::jobs::options::Options;
+use crate::jobs::resources::Resources;
+use crate::types::{Fence, GroupName, JobId, QueueName};
+
+/// One attempt of a job, with all that its worker needs to run it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Attempt {
+    pub(crate) id: JobId,
+    pub(crate) queue: QueueName,
+    /// The attempt's number, starting at 1.
+    pub(crate) attempt: u32,
+    /// The fencing token that every report on this attempt must carry.
+    pub(crate) fence: Fence,
+    /// After this time, the worker stops the attempt and reports a failure.
+    pub(crate) timeout_ms: Option<u64>,
+    /// `None` means the default setup.
+    pub(crate) setup: Option<Arc<Setup>>,
+    /// Set if this job is a command and the cluster's default is a clean environment.
+    pub(crate) clean: bool,
+    pub(crate) details: JobDetails,
+    pub(crate) body: Body,
+}
+
+/// Declares [`JobDetails`] and [`AttemptBody`] from one row per detail: its name, type and default,
+/// and the function that recognizes the default, which is not encoded.
+macro_rules! details {
+    ($($(#[$doc:meta])* $name:ident: $type:ty = $none:expr, $is_none:literal;)*) => {
+        /// What a worker is told about a job, apart from how to run its command.
+        #[derive(Clone, Debug, Default, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct JobDetails {
+            $($(#[$doc])* pub $name: $type,)*
+        }
+
+        impl JobDetails {
+            pub(crate) const NONE: Self = Self { $($name: $none,)* };
+        }
+
+        /// The encoded form of an [`Attempt`], in which each detail is a key of its own.
+        #[derive(Serialize, Deserialize)]
+        pub(crate) struct AttemptBody {
+            id: JobId,
+            queue: QueueName,
+            attempt: u32,
+            fence: Fence,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            timeout_ms: Option<u64>,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            setup: Option<Arc<Setup>>,
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            clean: bool,
+            $(#[serde(default, skip_serializing_if = $is_none)] $name: $type,)*
+            body: Body,
+        }
+
+        impl From<Attempt> for AttemptBody {
+            fn from(whole: Attempt) -> Self {
+                let Attempt { id, queue, attempt, fence, timeout_ms, setup, clean, details, body } =
+                    whole;
+                let JobDetails { $($name,)* } = details;
+                Self { id, queue, attempt, fence, timeout_ms, setup, clean, $($name,)* body }
+            }
+        }
+
+        impl From<AttemptBody> for Attempt {
+            fn from(encoded: AttemptBody) -> Self {
+                let AttemptBody {
+                    id, queue, attempt, fence, timeout_ms, setup, clean, $($name,)* body
+                } = encoded;
+                let details = JobDetails { $($name,)* };
+                Self { id, queue, attempt, fence, timeout_ms, setup, clean, details, body }
+            }
+        }
+    };
+}
+
+details! {
+    /// The job's group.
+    group: Option<GroupName> = None, "Option::is_none";
+    /// The job's `retries` option.
+    retries: u32 = 0, "is_zero";
+    /// How many retries remain if this attempt fails.
+    retries_left: u32 = 0, "is_zero";
+    /// The job's metadata.
+    meta: Metadata = Metadata::NONE, "Metadata::is_empty";
+    /// The job's `keep_output` option.
+    keep_output: Option<u32> = None, "Option::is_none";
+    /// The cron that submitted the job.
+    cron: Option<Arc<CronOrigin>> = None, "Option::is_none";
+    /// The attempt's lease at its start, if that is longer than 3 s.
+    lease_ms: Option<u64> = None, "Option::is_none";
+    /// The job's `at_most_once` option.
+    at_most_once: bool = false, "std::ops::Not::not";
+    /// The job's `slots` option.
+    slots: Option<u32> = None, "Option::is_none";
+    /// The resources that the attempt has received.
+    resources: Resources = Resources::NONE, "Resources::is_empty";
+    /// The job has saved steps or cursors. Otherwise its worker need not read them.
+    has_checkpoints: bool = false, "std::ops::Not::not";
+}
+
+impl JobDetails {
+    /// Returns the details that follow from a job's options. `attempts_used` includes this attempt.
+    pub(crate) fn of(options: &Options, attempts_used: u32) -> Self {
+        Self {
+            group: options.group.clone(),
+            retries: options.retries,
+            retries_left: options.retries.saturating_sub(attempts_used.saturating_sub(1)),
+            meta: options.meta.clone(),
+            keep_output: options.keep_output,
+            cron: options.cron.clone(),
+            lease_ms: None,
+            at_most_once: options.is_at_most_once(),
+            slots: options.setup.as_ref().and_then(|setup| setup.slots),
+            resources: Resources::NONE,
+            has_checkpoints: false,
+        }
+    }
+}
