@@ -153,6 +153,7 @@ pub use crate::{
     client::worker::failure::Failure,
     client::worker::test_attempt::TestAttempt,
     client::worker_protocol::{StopReason, StopReport},
+    compat::reason::{Explanation, Reason},
     jobs::checkpoints::{Checkpoint, CheckpointKind},
     jobs::cron::{CronOrigin, CronOutcome, CronView, Missed},
     jobs::dependencies::inputs::Input,
@@ -163,7 +164,6 @@ pub use crate::{
     jobs::lease::{Lease, LeaseView},
     jobs::metadata::Metadata,
     jobs::options::{Options, UniqueUntil},
-    jobs::reason::{Explanation, Reason},
     types::{
         CronName, Fence, GroupName, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
     },

@@ -13,7 +13,7 @@ use crate::clock;
 use crate::format::display::plain;
 use crate::format::job_references::Named;
 use crate::format::why::{WhyShape, detailed_lines};
-use crate::jobs::reason::Explanation;
+use crate::jobs::reason::DetailedExplanation;
 
 /// Options of `why`.
 #[derive(Clone, Debug, Args)]
@@ -40,17 +40,17 @@ pub struct WhyArgs {
 
 pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
-    let explanation = args.reads.why_in_detail(id, session)?;
+    let explanation = args.reads.explain(id, session)?;
     // A historical read uses the log's time, not the current time.
     let explanation = match args.reads.at_index {
         Some(_) => explanation,
-        None => explanation.with_time(clock::wall()),
+        None => explanation.as_of(clock::wall()),
     };
     if session.json() {
         out.json(&WhyShape::new(&explanation))?;
         return out.flush().map(|()| Exit::Ok);
     }
-    let Explanation { id, queue, status, .. } = &explanation.plain;
+    let DetailedExplanation { id, queue, status, .. } = &explanation;
     out.line(&format!("job {id}, {} in queue {queue}", status.as_str()))?;
     for line in detailed_lines(&explanation) {
         out.line(&format!("  {}", plain(&line)))?;

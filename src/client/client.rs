@@ -99,7 +99,7 @@ pub struct Builder {
 pub struct CallOptions {
     timeout: Duration,
     node: Option<String>,
-    /// Whether the response may be [`Reply::ExplainedInDetail`].
+    /// Whether the response may have a private type, such as [`Reply::ExplainedInDetail`].
     pub(crate) keeps_details: bool,
 }
 
@@ -638,7 +638,7 @@ impl Client {
         let deadline = clock::now().after(options.timeout);
         let only = options.node.map(|addr| Addr::from(addr.as_str()));
         let reply = self.call_until(request, only, deadline).await?;
-        Ok(if options.keeps_details { reply } else { reply.without_details() })
+        Ok(if options.keeps_details { reply } else { reply.into_released() })
     }
 
     /// Closes all connections. Requests in flight get an unknown outcome, and later requests fail.

@@ -9,8 +9,10 @@
 pub(crate) mod assignment;
 #[cfg(feature = "server")]
 mod inline_runner;
+mod messages;
 #[cfg(feature = "server")]
 pub(crate) mod old_clients;
+pub(crate) mod reason;
 
 pub(crate) mod root {
     #[cfg(feature = "server")]

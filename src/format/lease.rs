@@ -9,8 +9,7 @@ use crate::format::number::Number;
 use crate::format::values;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::lease::{LEASE_MS_MIN, Lease, LeaseView};
-use crate::jobs::reason::details::DetailedExplanation;
-use crate::jobs::reason::{LEASE, LEASE_UNSUPPORTED, OUT_OF_CONTACT, Reason};
+use crate::jobs::reason::{DetailedExplanation, JobReason, ReasonKeys};
 use crate::types::WorkerId;
 
 /// Parses `auto` or a duration.
@@ -53,17 +52,23 @@ impl AttemptLeaseShape {
     /// Extracts the lease of a job's running attempt. Returns `None` if the job is not running, or
     /// if the explanation is about another attempt.
     pub(crate) fn of(job: &JobView, why: &DetailedExplanation) -> Option<Self> {
-        let is_same_attempt =
-            |it: &Reason| matches!(it, Reason::Running { fence, .. } if Some(*fence) == job.fence);
-        if job.status != Status::Running || !why.plain.reasons.iter().any(is_same_attempt) {
+        let is_same_attempt = |it: &JobReason| matches!(it, JobReason::Running { fence, .. } if Some(*fence) == job.fence);
+        if job.status != Status::Running || !why.reasons.iter().any(is_same_attempt) {
             return None;
         }
-        let names = [LEASE, LEASE_UNSUPPORTED, OUT_OF_CONTACT];
-        let found = why.reasons().find(|(reason, _)| names.contains(&reason.name()));
-        let details = found.map(|(_, details)| details);
+        let found = why.reasons.iter().find(|it| {
+            matches!(
+                it,
+                JobReason::Lease { .. }
+                    | JobReason::LeaseUnsupported { .. }
+                    | JobReason::OutOfContact { .. }
+            )
+        });
+        let details = found.cloned().map(ReasonKeys::from);
+        let details = details.as_ref();
         Some(Self {
             lease_ms: Number(details.and_then(|it| it.lease_ms).unwrap_or(LEASE_MS_MIN)),
-            worker_too_old: found.is_some_and(|(reason, _)| reason.name() == LEASE_UNSUPPORTED),
+            worker_too_old: matches!(found, Some(JobReason::LeaseUnsupported { .. })),
             detached_ms: details.and_then(|it| it.since_ms).map(|at| Number(at.0)),
             expires_ms: details.and_then(|it| it.until_ms).map(|at| Number(at.0)),
         })

@@ -7,9 +7,9 @@ use serde_json::Value;
 use crate::format::display::moment;
 use crate::format::number::{EXACT_MAX, Number};
 use crate::jobs::job::Status;
-use crate::jobs::reason::details::DetailedExplanation;
-use crate::jobs::reason::{Explanation, OUT_OF_CONTACT, roughly};
-use crate::wire::reasons::{self, ReasonBody};
+use crate::jobs::reason::{DetailedExplanation, JobReason, ReasonKeys, roughly};
+
+pub use crate::compat::reason::server::lines;
 
 /// The reasons why a job has its status, most important first.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -30,7 +30,7 @@ pub struct WhyShape {
 #[schemars(rename = "Reason")]
 struct ReasonShape {
     #[serde(flatten)]
-    details: ReasonBody,
+    details: ReasonKeys,
     /// The id in `job`, as text.
     #[serde(skip_serializing_if = "Option::is_none")]
     job_id: Option<String>,
@@ -39,52 +39,40 @@ struct ReasonShape {
     job_ids: Option<Vec<String>>,
 }
 
-/// Formats each reason as a sentence, and appends the reason's time, if any.
-#[must_use]
-pub fn lines(explanation: &Explanation) -> Vec<String> {
-    let line = |reason| {
-        let sentence = explanation.sentence(reason);
-        match reason.time().map(moment).filter(|at| !at.is_empty()) {
-            Some(at) => format!("{sentence} ({at})"),
-            None => sentence,
-        }
-    };
-    explanation.reasons.iter().map(line).collect()
+/// Formats a reason as a sentence, and appends the reason's time, if any.
+pub(crate) fn line(why: &DetailedExplanation, reason: &JobReason) -> String {
+    let sentence = why.sentence(reason);
+    match reason.time().map(moment).filter(|at| !at.is_empty()) {
+        Some(at) => format!("{sentence} ({at})"),
+        None => sentence,
+    }
 }
 
-/// Like [`lines`], and adds the times of a worker that is out of contact.
+/// Returns one line per reason, and another for the times of a worker that is out of contact.
 pub(crate) fn detailed_lines(why: &DetailedExplanation) -> Vec<String> {
-    let now = why.plain.now_ms;
+    let now = why.now_ms;
     let mut all = Vec::new();
-    for (line, (reason, details)) in lines(&why.plain).into_iter().zip(why.reasons()) {
-        all.push(line);
-        let times = details.since_ms.zip(details.until_ms);
-        all.extend(times.filter(|_| reason.name() == OUT_OF_CONTACT).map(|(since, until)| {
+    for reason in &why.reasons {
+        all.push(line(why, reason));
+        if let JobReason::OutOfContact { since_ms: since, until_ms: Some(until), .. } = *reason {
             let expiry = match until > now {
                 true => format!("expires in {}", roughly(until.since(now))),
                 false => "is due to expire".into(),
             };
-            format!(
+            all.push(format!(
                 "Contact was lost {} ago ({}). The lease {expiry} ({}).",
                 roughly(now.since(since)),
                 moment(since),
                 moment(until)
-            )
-        }));
+            ));
+        }
     }
     all
 }
 
-impl From<&Explanation> for WhyShape {
-    fn from(explanation: &Explanation) -> Self {
-        Self::new(&explanation.clone().into())
-    }
-}
-
 impl WhyShape {
     pub(crate) fn new(why: &DetailedExplanation) -> Self {
-        let explanation = &why.plain;
-        let object = |mut details: ReasonBody| {
+        let object = |mut details: ReasonKeys| {
             let job_ids =
                 details.jobs.take().map(|ids| ids.iter().map(ToString::to_string).collect());
             let reason =
@@ -92,12 +80,12 @@ impl WhyShape {
             exact(serde_json::to_value(reason).expect("a reason is a map of strings and numbers"))
         };
         Self {
-            id: explanation.id.to_string(),
-            queue: explanation.queue.to_string(),
-            status: explanation.status.as_str(),
-            now_ms: Number(explanation.now_ms.0),
-            index: Number(explanation.index.0),
-            reasons: reasons::flat(why).into_iter().map(object).collect(),
+            id: why.id.to_string(),
+            queue: why.queue.to_string(),
+            status: why.status.as_str(),
+            now_ms: Number(why.now_ms.0),
+            index: Number(why.index.0),
+            reasons: why.keys().map(object).collect(),
         }
     }
 }

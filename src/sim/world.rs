@@ -688,7 +688,7 @@ impl World {
             machine.list(&Filter { status: Some(status), limit: 8, ..Filter::default() }).0
         };
         let jobs = [Status::Running, Status::Pending].into_iter().flat_map(list);
-        let explained = jobs.filter_map(|job| machine.why(job.id)).map(|why| {
+        let explained = jobs.filter_map(|job| machine.explain(job.id)).map(|why| {
             let sentences: Vec<String> = why.reasons.iter().map(|it| why.sentence(it)).collect();
             format!("  job {}: {}\n", why.id, sentences.join(" "))
         });

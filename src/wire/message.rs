@@ -18,8 +18,7 @@ use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{Rate, Retain};
-use crate::jobs::reason::Explanation;
-use crate::jobs::reason::details::DetailedExplanation;
+use crate::jobs::reason::{DetailedExplanation, Explanation};
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
 use crate::types::{
@@ -187,24 +186,6 @@ pub enum Reply {
         reply: Box<Self>,
     },
     Refused(Refusal),
-}
-
-impl Reply {
-    pub(crate) fn explained(why: DetailedExplanation) -> Self {
-        match why.has_details() {
-            true => Self::ExplainedInDetail(Box::new(why)),
-            false => Self::Explained(Box::new(why.plain)),
-        }
-    }
-
-    /// Converts the response to the form that programs outside this crate expect.
-    pub(crate) fn without_details(self) -> Self {
-        if let Self::ExplainedInDetail(why) = self {
-            Self::Explained(Box::new(why.plain))
-        } else {
-            self
-        }
-    }
 }
 
 /// A page of events.

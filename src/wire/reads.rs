@@ -96,7 +96,7 @@ pub fn told_index(reply: Reply) -> (Reply, Option<Index>) {
             (Reply::Explained(explanation), Some(index))
         }
         Reply::ExplainedInDetail(why) => {
-            let index = why.plain.index;
+            let index = why.index;
             (Reply::ExplainedInDetail(why), Some(index))
         }
         other => (other, None),

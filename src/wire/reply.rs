@@ -188,7 +188,7 @@ impl Reply {
             }
             Self::Crons { crons, .. } => crons.iter().map(cron_bytes_max).sum(),
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
-            Self::ExplainedInDetail(it) => it.plain.reasons.len().saturating_mul(REASON_BYTES_MAX),
+            Self::ExplainedInDetail(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
             Self::Checkpoints(it) => {
@@ -243,11 +243,8 @@ impl Reply {
         codec.encode(self.to_frame(corr), out)
     }
 
-    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        Self::from_frame_in_detail(frame).map(Self::without_details)
-    }
-
-    pub(crate) fn from_frame_in_detail(frame: &Frame) -> Result<Self, WireError> {
+    /// Decodes a response with all of its keys.
+    pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
         let name = kind_name(frame, kind::is_reply, "a reply")?;
         check_header(frame)?;
         let reply = Self::read(name, frame)?;
@@ -343,7 +340,7 @@ impl Reply {
             kind::ATTEMPT_READ => named::decode(name, body)
                 .map(|FrameBody { kind, body }| Self::AttemptRead { kind, body }),
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
-            kind::EXPLAINED => reasons::read(name, body).map(Self::explained),
+            kind::EXPLAINED => reasons::read(name, body).map(Box::new).map(Self::ExplainedInDetail),
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
             _ => Err(not("a reply", frame)),
         }
@@ -435,7 +432,7 @@ impl Reply {
             Self::BatchClosed(members) => named::encode(members),
             Self::WorkerChanged { running } => named::encode(&RunningBody { running: *running }),
             Self::Refused(refusal) => named::encode(refusal),
-            Self::Explained(why) => reasons::write(&(**why).clone().into()),
+            Self::Explained(why) => reasons::write(&why.to_detailed()),
             Self::ExplainedInDetail(why) => reasons::write(why),
             Self::Output(output) => named::encode(&**output),
             Self::OutputWanted(wanted) => named::encode(wanted),

@@ -227,9 +227,7 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
             ))),
         },
         Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
-        Reply::ExplainedInDetail(why) if !pass.is_for(&why.plain.queue) => {
-            Reply::Refused(no_job(why.plain.id))
-        }
+        Reply::ExplainedInDetail(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
         Reply::Waited(results) => {
             let seen = results.into_iter();
             let seen = seen.map(|it| {

@@ -1,11 +1,11 @@
 //! Handles job dependencies for `dead retry`.
 
 use crate::cli::support::exit::narrate;
+use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
 use crate::types::JobId;
-use crate::wire::message::{Reply, Request};
 
 /// Maximum number of retried jobs that are checked for failed dependencies.
 const EXPLAINED_MAX: usize = 16;
@@ -19,9 +19,7 @@ pub(in crate::cli) fn options(job: &JobView) -> &Options {
 pub(super) fn explain_blocked(retried: &[JobId], session: &Session) {
     for &id in retried.iter().take(EXPLAINED_MAX) {
         // Ignore errors here, because the retry itself has succeeded.
-        let Ok((Reply::Explained(why), _)) = session.read(Request::WhyJob { id }, None) else {
-            return;
-        };
+        let Ok(why) = ReadArgs::default().explain(id, session) else { return };
         if let Some(reason) = why.reasons.iter().find(|reason| reason.needs_retry()) {
             narrate(&format!("raftq: job {id}: {}", why.sentence(reason)));
         }

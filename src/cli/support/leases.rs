@@ -32,7 +32,7 @@ pub(in crate::cli) fn of_job(
         return None;
     }
     let reads = ReadArgs { show_index: false, ..reads };
-    AttemptLeaseShape::of(job, &reads.why_in_detail(job.id, session).ok()?)
+    AttemptLeaseShape::of(job, &reads.explain(job.id, session).ok()?)
 }
 
 /// Returns the worker from which a job's attempt is detached, if that can be found out quickly.

@@ -8,8 +8,7 @@ use crate::client::reads::Page;
 use crate::format::values;
 use crate::jobs::groups::{GroupRules, QueueGroups};
 use crate::jobs::job::JobView;
-use crate::jobs::reason::Explanation;
-use crate::jobs::reason::details::DetailedExplanation;
+use crate::jobs::reason::DetailedExplanation;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::{
     Filter, LIST_QUEUES_MAX, QueueFilter, QueueView, Reply, Request, WorkerView,
@@ -102,23 +101,14 @@ impl ReadArgs {
         if let Reply::Job(job) = reply { Ok(*job) } else { Err(misplaced(&reply)) }
     }
 
-    pub fn why(&self, id: JobId, session: &Session) -> Result<Explanation, Failure> {
-        self.why_in_detail(id, session).map(|why| why.plain)
-    }
-
-    pub(in crate::cli) fn why_in_detail(
+    pub(crate) fn explain(
         &self,
         id: JobId,
         session: &Session,
     ) -> Result<DetailedExplanation, Failure> {
         let (reply, index) = session.read_in_detail(Request::WhyJob { id }, self.consistency())?;
         self.tell(Seen { first: index, last: index });
-        #[expect(clippy::wildcard_enum_match_arm, reason = "no other response explains a job")]
-        match reply {
-            Reply::Explained(why) => Ok((*why).into()),
-            Reply::ExplainedInDetail(why) => Ok(*why),
-            other => Err(misplaced(&other)),
-        }
+        if let Reply::ExplainedInDetail(why) = reply { Ok(*why) } else { Err(misplaced(&reply)) }
     }
 
     pub fn workers(&self, session: &Session) -> Result<Vec<WorkerView>, Failure> {

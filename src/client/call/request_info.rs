@@ -28,7 +28,7 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => is_of(job, submitted),
         (Request::GetJob { id }, Reply::Job(job)) => *id == job.id,
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
-        (Request::WhyJob { id }, Reply::ExplainedInDetail(it)) => *id == it.plain.id,
+        (Request::WhyJob { id }, Reply::ExplainedInDetail(it)) => *id == it.id,
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()
                 && jobs.iter().zip(results).all(|(job, result)| {

@@ -384,7 +384,7 @@ impl Shared {
     }
 
     pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, Lost> {
-        Reply::from_frame_in_detail(frame).map_err(|error| self.invalid_response(error))
+        Reply::decode(frame).map_err(|error| self.invalid_response(error))
     }
 
     fn invalid_response(&self, why: impl Display) -> Lost {

@@ -6,7 +6,7 @@ use crate::replica::view::Look;
 use crate::types::JobId;
 
 pub(super) fn answer(look: &Look, id: JobId) -> Answered {
-    let Some(explanation) = look.machine.why(id) else { return Err(not_here(look, id)) };
+    let Some(explanation) = look.machine.explain(id) else { return Err(not_here(look, id)) };
     let explanation = explanation.as_of(look.log_now);
     let about = [
         ("id", id.to_string()),

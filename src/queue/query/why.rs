@@ -1,8 +1,8 @@
 //! Explains a job's status from the replicated state.
 
+use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
-use crate::jobs::reason::details::{DetailedExplanation, DetailedReason, Details};
-use crate::jobs::reason::{Chosen, Explanation, KEY_IN_USE, Reason};
+use crate::jobs::reason::{Chosen, DetailedExplanation, JobReason, count};
 use crate::queue::apply::retries::{GIVEN_BACK, INTERRUPTION_MS_MIN};
 use crate::queue::apply::stopping_attempts::StoppingAttempt;
 use crate::queue::index::ready_lines::{Class, Work};
@@ -17,36 +17,28 @@ impl Machine {
     /// Explains a job's state. The result omits what only the leader knows, such as a missed
     /// heartbeat. Call this method on an image, outside the Raft thread, because it reads every
     /// worker and part of a ready line.
-    #[must_use]
-    pub fn why(&self, id: JobId) -> Option<Explanation> {
-        self.why_in_detail(id).map(|why| why.plain)
-    }
-
-    /// Like [`Machine::why`], with the details of every reason.
-    pub(crate) fn why_in_detail(&self, id: JobId) -> Option<DetailedExplanation> {
+    pub(crate) fn explain(&self, id: JobId) -> Option<DetailedExplanation> {
         let job = self.jobs.get(&id)?;
-        let interrupted = plain(interrupted(job));
+        let interrupted = interrupted(job);
         let reasons = match job.status {
             Status::Pending => self.waits_for(job).into_iter().chain(interrupted).collect(),
-            Status::Running => [plain(running(job)), self.lease_reason(job), interrupted]
-                .into_iter()
-                .flatten()
-                .collect(),
+            Status::Running => {
+                [running(job), self.lease_reason(job), interrupted].into_iter().flatten().collect()
+            }
             Status::Completed | Status::Failed | Status::Cancelled => {
                 let stopping = self.stopping.get(id).map(|it| stopping(self, it));
                 let contact = self.lease_of(id).and_then(|lease| self.out_of_contact(&lease));
-                [plain(ended(job)), stopping, contact].into_iter().flatten().collect()
+                [ended(job), stopping, contact].into_iter().flatten().collect()
             }
         };
-        let explanation = Explanation {
+        Some(DetailedExplanation {
             id,
             queue: job.queue.clone(),
             status: job.status,
             now_ms: self.wall(),
             index: self.applied,
-            reasons: Vec::new(),
-        };
-        Some(DetailedExplanation::new(explanation, reasons))
+            reasons,
+        })
     }
 
     /// Captures the state of the candidates for an assignment.
@@ -61,7 +53,7 @@ impl Machine {
 
     /// Returns all reasons why a job is pending. The list starts with the reasons that a free slot
     /// would not fix.
-    fn waits_for(&self, job: &Job) -> Vec<DetailedReason> {
+    fn waits_for(&self, job: &Job) -> Vec<JobReason> {
         let known = self.indexes.queues().get(&job.queue);
         let rules = known.and_then(|queue| queue.rules.as_deref()).copied().unwrap_or_default();
         let running = known.map_or(0, Queue::active);
@@ -81,7 +73,7 @@ impl Machine {
         };
         let found = [
             self.deadlock(job),
-            plain(time(job, self.calendar.held_until(job))),
+            time(job, self.calendar.held_until(job)),
             self.prerequisites(job),
             batch(job),
             self.stopping
@@ -89,7 +81,7 @@ impl Machine {
                 .or(self.stopping.in_batch(job.id))
                 .map(|it| stopping(self, it)),
             self.key_user(job).map(key_in_use),
-            rules.paused_ms.map(|since_ms| Reason::Paused { since_ms }.into()),
+            rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),
             lack,
             self.group_hold(job),
             self.group_order(job),
@@ -99,27 +91,26 @@ impl Machine {
             self.reserved_slot(job),
             self.other_suspects(job),
             self.is_held_for_bulk(&job.queue).then(bulk_operation),
-            limit.map(|limit| Reason::AtLimit { running, limit }.into()),
-            rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }.into()),
+            limit.map(|limit| JobReason::AtLimit { running, limit }),
+            rate.map(|(until_ms, rate)| JobReason::Rate { until_ms, rate }),
             full,
             reservation,
             self.waiting_holders(job, shortage),
-            plain(self.behind(job, shortage)),
+            self.behind(job, shortage),
             self.turn(job, shortage),
         ];
-        let mut reasons: Vec<DetailedReason> = found.into_iter().flatten().collect();
-        if !reasons.iter().any(|it| it.reason.holds() || matches!(it.reason, Reason::Behind { .. }))
-        {
-            reasons.push(Reason::Next.into());
+        let mut reasons: Vec<JobReason> = found.into_iter().flatten().collect();
+        if !reasons.iter().any(|it| it.holds() || matches!(it, JobReason::Behind { .. })) {
+            reasons.push(JobReason::Next);
         }
         let expires = self.expires_at(job).map(|at| self.calendar.to_wall(at));
-        reasons.extend(expires.map(|until_ms| Reason::Expires { until_ms }.into()));
+        reasons.extend(expires.map(|until_ms| JobReason::Expires { until_ms }));
         reasons
     }
 
     /// Prefer to report a prerequisite that needs a retry, and otherwise a prerequisite that is
     /// running.
-    fn prerequisites(&self, job: &Job) -> Option<DetailedReason> {
+    fn prerequisites(&self, job: &Job) -> Option<JobReason> {
         let waits = job.waits();
         let after = job.options().after.as_slice().iter().enumerate();
         let open: Vec<JobId> =
@@ -132,15 +123,14 @@ impl Machine {
             return Some(stopping(self, attempt));
         }
         let other = kept(&id);
-        let reason = Reason::After {
+        Some(JobReason::After {
             job: id,
             status: other.map(|other| other.status),
             worker: other
                 .filter(|other| other.status == Status::Running)
                 .and_then(|other| other.worker().cloned()),
             more: open.len() as u64 - 1,
-        };
-        Some(reason.into())
+        })
     }
 
     /// Finds out whether any live worker can take a job.
@@ -156,19 +146,19 @@ impl Machine {
         let fitting = serving.iter().filter(|it| suits(it)).count();
         let closed = closed.iter().filter(|it| suits(it)).count() as u64;
         if fitting == 0 && closed > 0 {
-            return Offer::None(Reason::Closed { workers: closed }.into());
+            return Offer::None(JobReason::Closed { workers: closed });
         }
         if serving.is_empty() {
             let is_payload = matches!(work.work, Work::Payloads(_));
-            return Offer::None(Reason::NoWorker { is_payload }.into());
+            return Offer::None(JobReason::NoWorker { is_payload });
         }
         let mut fitting: Vec<_> = serving.iter().copied().filter(|it| it.takes(&class)).collect();
         if fitting.is_empty() {
             let has = |tag: &Tag| serving.iter().any(|it| it.tags.as_slice().contains(tag));
             let missing = class.tags.as_slice().iter().filter(|tag| !has(tag)).cloned().collect();
             let workers = serving.len() as u64;
-            let reason = Reason::NoWorkerWithTags { tags: class.tags, missing, workers };
-            return Offer::None(reason.into());
+            let reason = JobReason::NoWorkerWithTags { tags: class.tags, missing, workers };
+            return Offer::None(reason);
         }
         fitting.retain(|worker| self.is_large_enough(worker, &size));
         if let Some(reason) = fitting.is_empty().then(|| self.too_large(job)).flatten() {
@@ -185,109 +175,107 @@ impl Machine {
         if fitting.iter().any(|worker| self.is_worker_free(worker)) {
             return Offer::Free;
         }
-        Offer::Full(
-            Reason::Full {
-                workers: fitting.len() as u64,
-                running: fitting.iter().map(|worker| u64::from(self.occupied_slots(worker))).sum(),
-                slots: fitting.iter().map(|worker| u64::from(worker.slots)).sum(),
-            }
-            .into(),
-        )
+        Offer::Full(JobReason::Full {
+            workers: fitting.len() as u64,
+            running: fitting.iter().map(|worker| u64::from(self.occupied_slots(worker))).sum(),
+            slots: fitting.iter().map(|worker| u64::from(worker.slots)).sum(),
+        })
     }
 }
 
 /// Whether workers can take a job.
 enum Offer {
     /// No worker could take the job, even if it had a free slot.
-    None(DetailedReason),
+    None(JobReason),
     /// The eligible workers have no room for the job.
-    Full(DetailedReason),
+    Full(JobReason),
     Free,
 }
 
-fn bulk_operation() -> DetailedReason {
+fn bulk_operation() -> JobReason {
     let text = "Many jobs of its queue are being changed at once. None starts until that is done.";
-    DetailedReason::other("bulk_operation", text.into(), Details::default())
+    JobReason::BulkOperation { text: text.into() }
 }
 
-fn plain(reason: Option<Reason>) -> Option<DetailedReason> {
-    reason.map(DetailedReason::from)
-}
-
-fn workers_stopping(workers: u64) -> DetailedReason {
-    let details = Details { workers: Some(workers), ..Details::default() };
-    DetailedReason { reason: Reason::workers_stopping(workers), details }
+fn workers_stopping(workers: u64) -> JobReason {
+    let text = match workers {
+        1 => "The only eligible worker is stopping or stuck, and accepts no jobs.".into(),
+        _ => format!("All {workers} eligible workers are stopping or stuck, and accept no jobs."),
+    };
+    JobReason::WorkersStopping { text, workers }
 }
 
 /// Describes a pending retry, or the delay before the first attempt.
-fn time(job: &Job, until_ms: Option<Millis>) -> Option<Reason> {
+fn time(job: &Job, until_ms: Option<Millis>) -> Option<JobReason> {
     // A released attempt will run again under the same number.
     let before = job.extra.as_ref().and_then(|extra| extra.past.back());
     match before.filter(|past| past.attempt < job.attempt) {
-        Some(past) => Some(Reason::Retry {
+        Some(past) => Some(JobReason::Retry {
             attempt: job.attempt,
             until_ms,
             exit_code: past.exit_code,
             error: past.error.to_string(),
         }),
-        None => until_ms.map(|until_ms| Reason::Delayed { until_ms }),
+        None => until_ms.map(|until_ms| JobReason::Delayed { until_ms }),
     }
 }
 
 /// Describes the batch that a callback waits for.
-fn batch(job: &Job) -> Option<DetailedReason> {
+fn batch(job: &Job) -> Option<JobReason> {
     let members = job.members().filter(|members| !members.released)?;
     let (open, submitted) = (members.open, members.submitted());
     if members.is_done() && members.ended_badly() > 0 {
         let failed = members.ended_badly();
-        return job.constraints().awaits_retries.then(|| DetailedReason {
-            reason: Reason::batch_failed(failed, submitted),
-            details: Details {
-                failed: Some(failed),
-                submitted: Some(submitted),
-                ..Details::default()
-            },
-        });
+        let text = format!(
+            "It is waiting for its batch: {failed} of {} did not complete. Retry them, or retry \
+             this job with --ignore-after.",
+            count(submitted, "job", "jobs")
+        );
+        let reason = JobReason::BatchFailed { text, failed, submitted };
+        return job.constraints().awaits_retries.then_some(reason);
     }
-    Some(Reason::Batch { open, submitted, is_closed: members.closed }.into())
+    Some(JobReason::Batch { open, submitted, is_closed: members.closed })
 }
 
-fn stopping(machine: &Machine, attempt: &StoppingAttempt) -> DetailedReason {
-    let is_detached = machine.leases.detachment(attempt.job).is_some();
-    let grace_ms = attempt.deadline_ms.since(attempt.withdrawn_ms);
-    DetailedReason {
-        reason: Reason::attempt_stopping(attempt.job, &attempt.worker, grace_ms, is_detached),
-        details: Details {
-            job: Some(attempt.job),
-            worker: Some(attempt.worker.clone()),
-            timeout_ms: Some(grace_ms),
-            ..Details::default()
-        },
-    }
+fn stopping(machine: &Machine, attempt: &StoppingAttempt) -> JobReason {
+    let (job, worker) = (attempt.job, attempt.worker.clone());
+    let timeout_ms = attempt.deadline_ms.since(attempt.withdrawn_ms);
+    let text = if machine.leases.detachment(job).is_some() {
+        format!(
+            "An attempt of job {job} may still be running on {worker}, which is out of contact, \
+             until its lease expires. If that host is dead, run `raftq worker forget {worker}`."
+        )
+    } else {
+        format!(
+            "An attempt of job {job} is still stopping on {worker}, which may take up to {}.",
+            in_words(timeout_ms)
+        )
+    };
+    JobReason::AttemptStopping { text, job, worker, timeout_ms }
 }
 
-fn key_in_use(user: JobId) -> DetailedReason {
+fn key_in_use(user: JobId) -> JobReason {
     let text =
         format!("It is waiting for job {user}, which has the same unique key and has started.");
-    DetailedReason::other(KEY_IN_USE, text, Details { job: Some(user), ..Details::default() })
+    JobReason::KeyInUse { text, job: user }
 }
 
-fn interrupted(job: &Job) -> Option<Reason> {
+fn interrupted(job: &Job) -> Option<JobReason> {
     let extra = job.extra.as_ref().filter(|extra| extra.interrupted > 0)?;
     let given_back = extra.past.iter().rev().filter(|past| past.error.starts_with(GIVEN_BACK));
     let lasted_ms = given_back
         .map(|past| past.ended_ms.since(past.started_ms))
         .find(|ms| *ms >= INTERRUPTION_MS_MIN);
-    Some(Reason::Interrupted {
+    Some(JobReason::Interrupted {
         times: extra.interrupted,
         lasted_ms: lasted_ms.unwrap_or(INTERRUPTION_MS_MIN),
         limit: job.options().interruptions,
     })
 }
 
-fn running(job: &Job) -> Option<Reason> {
+fn running(job: &Job) -> Option<JobReason> {
     let run = job.run.as_ref()?;
-    Some(Reason::Running {
+    Some(JobReason::Running {
         worker: run.worker.clone(),
         since_ms: run.started_ms,
         fence: run.fence,
@@ -297,12 +285,12 @@ fn running(job: &Job) -> Option<Reason> {
     })
 }
 
-fn ended(job: &Job) -> Option<Reason> {
+fn ended(job: &Job) -> Option<JobReason> {
     let ending = job.ending.as_ref()?;
     // If `run` belongs to the previous attempt, the last attempt never started.
     let before = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.fence);
     let run = job.run.as_ref().filter(|run| Some(run.fence) != before);
-    Some(Reason::Ended {
+    Some(JobReason::Ended {
         since_ms: ending.finished_ms,
         attempt: job.attempt,
         worker: run.map(|run| run.worker.clone()),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::CollectExt;
-use crate::jobs::reason::Reason;
+use crate::jobs::reason::JobReason;
 use crate::queue::index::groups::Group;
 use crate::queue::index::ready_lines::{Class, Lane};
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -20,7 +20,7 @@ const WORKERS_MAX: usize = 256;
 impl Machine {
     /// Returns `None` if the job is not ready or nothing is ahead. The job's own group is left to
     /// [`Machine::group_order`] if it is ordered.
-    pub(super) fn behind(&self, job: &Job, shortage: Shortage) -> Option<Reason> {
+    pub(super) fn behind(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         if job.is_held() {
             return None;
         }
@@ -40,7 +40,7 @@ impl Machine {
             });
         let is_more = !(has_all_ahead && has_all_higher) || has_other_sizes;
         let priority = job.options().priority;
-        (ahead + higher > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
+        (ahead + higher > 0).then_some(JobReason::Behind { priority, ahead, higher, is_more })
     }
 
     /// Counts the ready jobs of the whole queue that have a higher priority and compete with `job`.

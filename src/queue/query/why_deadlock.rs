@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::jobs::job::Status;
-use crate::jobs::reason::DEADLOCK;
-use crate::jobs::reason::details::{DetailedReason, Details};
+use crate::jobs::reason::JobReason;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::JobId;
@@ -44,7 +43,7 @@ impl Machine {
     /// Describes a cycle that `job` is part of, or waits for.
     ///
     /// The caller's token may be limited to this job's queue, so other jobs are not named.
-    pub(super) fn deadlock(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn deadlock(&self, job: &Job) -> Option<JobReason> {
         // Every such cycle passes through a group.
         self.indexes.groups().iter().next()?;
         let cycle = self.find_cycle(job)?;
@@ -68,12 +67,8 @@ impl Machine {
         let in_order = std::iter::once(first).chain(cycle.iter().map(|(_, it)| *it));
         let named = in_order.take(cycle.len().min(NAMED_MAX)).filter(|it| is_visible(it));
         let jobs: Vec<JobId> = named.map(|it| it.id).collect();
-        let more = Some((cycle.len() - jobs.len()) as u64);
-        Some(DetailedReason::other(
-            DEADLOCK,
-            text,
-            Details { jobs: Some(jobs), more, ..Details::default() },
-        ))
+        let more = (cycle.len() - jobs.len()) as u64;
+        Some(JobReason::Deadlock { text, jobs, more })
     }
 
     /// Searches depth first. Each job of the result is awaited by the one before it, and the first

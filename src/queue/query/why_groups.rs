@@ -1,25 +1,21 @@
 //! Explains how a pending job's group blocks the job.
 //!
-//! These reasons are `Reason::Other`, because a new variant would break programs that match on
-//! `Reason`. Their sentences are final, so they give absolute times.
+//! The node writes the sentences of these reasons, so they give absolute times.
 
 use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
-use crate::jobs::reason::details::{DetailedReason, Details};
-use crate::jobs::reason::{
-    GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, GROUP_TAG_LIMIT, count,
-};
+use crate::jobs::reason::{JobReason, count};
 use crate::queue::index::groups::OFFERS_MAX;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::why_slots::{AHEAD_LEAVES_MAX, NAMED_MAX};
-use crate::types::{JobId, Millis};
+use crate::types::{GroupName, JobId, Millis};
 
 /// Maximum number of jobs to examine for one that can end a hold.
 const EXAMINED_MAX: usize = 4096;
 
 impl Machine {
-    pub(super) fn group_hold(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn group_hold(&self, job: &Job) -> Option<JobReason> {
         let until_ms = self.calendar.to_wall(self.group_of(job)?.state().held_until_ms?);
         let target = self.job_to_end_hold(job);
         let advice = match target {
@@ -33,9 +29,8 @@ impl Machine {
             "is on hold until {}, at the request of a failed attempt. {advice}",
             utc(until_ms)
         );
-        let details =
-            Details { until_ms: Some(until_ms), job: target.map(|it| it.id), ..Details::default() };
-        about_group(GROUP_HELD, job, &text, details)
+        let (group, text) = about_group(job, &text)?;
+        Some(JobReason::GroupHeld { text, group, until_ms, job: target.map(|it| it.id) })
     }
 
     /// Finds a job of the group for `run-now`, which also skips that job's own delay. Prefers a job
@@ -52,7 +47,7 @@ impl Machine {
     }
 
     /// Counts the earlier pending jobs of an ordered group, and says what the first one waits for.
-    pub(super) fn group_order(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn group_order(&self, job: &Job) -> Option<JobReason> {
         let order = self.group_of(job)?.lines().order();
         if !self.indexes.group_rules(&job.queue).ordered {
             return None;
@@ -71,18 +66,13 @@ impl Machine {
             count(ahead, "job is", "jobs are"),
             first.id
         );
-        let details = Details {
-            ahead: Some(ahead),
-            is_more: Some(!is_all),
-            job: Some(first.id),
-            until_ms: self.calendar.held_until(first),
-            ..Details::default()
-        };
-        about_group(GROUP_ORDER, job, &text, details)
+        let (group, text) = about_group(job, &text)?;
+        let (job, until_ms) = (first.id, self.calendar.held_until(first));
+        Some(JobReason::GroupOrder { text, group, ahead, is_more: !is_all, job, until_ms })
     }
 
     /// Explains that a ready job's lane is beyond the lanes that its group offers.
-    pub(super) fn group_tag_limit(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn group_tag_limit(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
         let is_ordered = self.indexes.group_rules(&job.queue).ordered;
         if is_ordered || job.is_held() || group.considers(&job.lane()) {
@@ -94,16 +84,13 @@ impl Machine {
              other jobs, or cancel them.",
             group.lines().count()
         );
-        let details = Details {
-            combinations: Some(group.lines().count() as u64),
-            limit: u32::try_from(OFFERS_MAX).ok(),
-            ..Details::default()
-        };
-        about_group(GROUP_TAG_LIMIT, job, &text, details)
+        let (combinations, limit) = (group.lines().count() as u64, u32::try_from(OFFERS_MAX).ok()?);
+        let (group, text) = about_group(job, &text)?;
+        Some(JobReason::GroupTagLimit { text, group, combinations, limit })
     }
 
     /// Names the attempts that fill the group's limit.
-    pub(super) fn group_limit(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn group_limit(&self, job: &Job) -> Option<JobReason> {
         let group = self.group_of(job)?;
         let (active, limit) = (group.active(), self.indexes.group_rules(&job.queue).limit?);
         if active < u64::from(limit) {
@@ -130,16 +117,11 @@ impl Machine {
             "is at its limit: {active} of {limit} jobs are running: {}.",
             holders.join(", ")
         );
-        let details = Details {
-            running: Some(active),
-            limit: Some(limit),
-            jobs: Some(jobs),
-            ..Details::default()
-        };
-        about_group(GROUP_AT_LIMIT, job, &text, details)
+        let (group, text) = about_group(job, &text)?;
+        Some(JobReason::GroupAtLimit { text, group, running: active, limit, jobs })
     }
 
-    pub(super) fn group_rate(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn group_rate(&self, job: &Job) -> Option<JobReason> {
         let state =
             self.group_of(job)?.state().under(self.indexes.group_rules(&job.queue), self.now);
         let (rate, until_ms) = (state.rules.rate?, self.calendar.to_wall(state.next_start_ms()?));
@@ -149,15 +131,15 @@ impl Machine {
             count(u64::from(rate.count), "job", "jobs"),
             in_words(rate.per_ms)
         );
-        let details = Details { until_ms: Some(until_ms), rate: Some(rate), ..Details::default() };
-        about_group(GROUP_RATE, job, &text, details)
+        let (group, text) = about_group(job, &text)?;
+        Some(JobReason::GroupRate { text, group, until_ms, rate })
     }
 }
 
-fn about_group(name: &str, job: &Job, predicate: &str, details: Details) -> Option<DetailedReason> {
+/// Returns the job's group, and a sentence with that group as its subject.
+fn about_group(job: &Job, predicate: &str) -> Option<(GroupName, String)> {
     let group = job.group()?;
-    let details = Details { group: Some(group.clone()), ..details };
-    Some(DetailedReason::other(name, format!("Group '{group}' {predicate}"), details))
+    Some((group.clone(), format!("Group '{group}' {predicate}")))
 }
 
 /// Formats a time as in `2026-11-27T10:00:00Z`, rounded up to a second.

@@ -3,8 +3,7 @@
 use crate::jobs::duration::in_words;
 use crate::jobs::job::Status;
 use crate::jobs::lease::{LEASE_MS_MIN, Lease, LeaseView};
-use crate::jobs::reason::details::{DetailedReason, Details};
-use crate::jobs::reason::{LEASE, LEASE_UNSUPPORTED, OUT_OF_CONTACT};
+use crate::jobs::reason::JobReason;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -18,7 +17,7 @@ impl Machine {
     }
 
     /// Explains the lease of a running attempt, unless it is an ordinary one as expected.
-    pub(super) fn lease_reason(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn lease_reason(&self, job: &Job) -> Option<JobReason> {
         let Some(lease) = self.lease_of(job.id).filter(|it| !it.is_stopping) else {
             return self.lease_unsupported(job);
         };
@@ -27,13 +26,14 @@ impl Machine {
                 "Its lease is {}: it can run that long without contact with a leader.",
                 in_words(lease.lease_ms)
             );
-            Some(DetailedReason::other(LEASE, text, details(&lease)))
+            let LeaseView { worker, lease_ms, expires_ms: until_ms, .. } = lease;
+            Some(JobReason::Lease { text, worker, lease_ms, until_ms })
         })
     }
 
     /// Explains a detached attempt. The text has no times, because the log's clock may be behind.
-    pub(super) fn out_of_contact(&self, lease: &LeaseView) -> Option<DetailedReason> {
-        lease.detached_ms?;
+    pub(super) fn out_of_contact(&self, lease: &LeaseView) -> Option<JobReason> {
+        let since_ms = lease.detached_ms?;
         let worker = &lease.worker;
         let is_replaced = self.worker(worker).is_some_and(|it| it.state == WorkerState::Live);
         let (who, gone) = match is_replaced {
@@ -45,11 +45,12 @@ impl Machine {
              {} expires. If {gone}, end the wait with `raftq worker forget {worker}`.",
             in_words(lease.lease_ms)
         );
-        Some(DetailedReason::other(OUT_OF_CONTACT, text, details(lease)))
+        let (worker, lease_ms, until_ms) = (worker.clone(), lease.lease_ms, lease.expires_ms);
+        Some(JobReason::OutOfContact { text, worker, lease_ms, since_ms, until_ms })
     }
 
     /// Notes that an attempt would have a longer lease on another worker.
-    fn lease_unsupported(&self, job: &Job) -> Option<DetailedReason> {
+    fn lease_unsupported(&self, job: &Job) -> Option<JobReason> {
         let run = job.run.as_ref().filter(|run| !self.supports_leases(&run.worker))?;
         let own = job.options().setup.as_ref().and_then(|setup| setup.lease);
         let wanted = own.unwrap_or_else(|| self.default_lease());
@@ -63,19 +64,7 @@ impl Machine {
                 in_words(LEASE_MS_MIN),
                 run.worker
             );
-            let (worker, lease_ms) = (Some(run.worker.clone()), Some(LEASE_MS_MIN));
-            let details = Details { worker, lease_ms, ..Details::default() };
-            DetailedReason::other(LEASE_UNSUPPORTED, text, details)
+            JobReason::LeaseUnsupported { text, worker: run.worker.clone(), lease_ms: LEASE_MS_MIN }
         })
-    }
-}
-
-fn details(lease: &LeaseView) -> Details {
-    Details {
-        worker: Some(lease.worker.clone()),
-        lease_ms: Some(lease.lease_ms),
-        since_ms: lease.detached_ms,
-        until_ms: lease.expires_ms,
-        ..Details::default()
     }
 }

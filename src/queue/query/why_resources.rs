@@ -1,8 +1,7 @@
 //! Explains waits for slots and resources, and the reservations that prevent starvation.
 
 use crate::collections::CollectExt;
-use crate::jobs::reason::details::{DetailedReason, Details};
-use crate::jobs::reason::{RESERVATION, RESOURCES_BUSY, TOO_LARGE, WORKER_RESERVED};
+use crate::jobs::reason::JobReason;
 use crate::jobs::resources::{Resources, Size, amount_in_words};
 use crate::queue::index::ready_lines::Class;
 use crate::queue::index::resources::Room;
@@ -59,17 +58,15 @@ impl Machine {
     }
 
     /// Returns a reason if a job is too large for all of the workers that serve it.
-    pub(super) fn too_large(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn too_large(&self, job: &Job) -> Option<JobReason> {
         let class = job.class();
         let misfit = self.misfit(&class, &job.size())?;
         let text = format!("It waits for a larger worker, because {misfit}.");
-        let details =
-            Details { workers: Some(self.serving(&class).count() as u64), ..Details::default() };
-        Some(DetailedReason::other(TOO_LARGE, text, details))
+        Some(JobReason::TooLarge { text, workers: self.serving(&class).count() as u64 })
     }
 
     /// Returns a reason if other jobs hold what a sized job needs.
-    pub(super) fn resources_busy(&self, job: &Job, workers: &[&Worker]) -> Option<DetailedReason> {
+    pub(super) fn resources_busy(&self, job: &Job, workers: &[&Worker]) -> Option<JobReason> {
         let size = job.size();
         let rooms = workers.iter().map(|worker| (self.room(worker), &worker.id));
         let (room, worker) = rooms.min_by_key(|(room, _)| room.shortfall(&size))?;
@@ -84,16 +81,15 @@ impl Machine {
             "It needs {size}, and no worker has that free. The closest is {worker} (free {}).",
             slots.into_iter().chain(scarce).collect::<Vec<_>>().join(", ")
         );
-        let (worker, workers) = (Some(worker.clone()), Some(workers.len() as u64));
-        Some(DetailedReason::other(
-            RESOURCES_BUSY,
+        Some(JobReason::ResourcesBusy {
             text,
-            Details { worker, workers, ..Details::default() },
-        ))
+            worker: worker.clone(),
+            workers: workers.len() as u64,
+        })
     }
 
     /// Names the worker that is reserved for a ready job, or the job for which its room is.
-    pub(super) fn reservation(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn reservation(&self, job: &Job) -> Option<JobReason> {
         if !job.is_ready() || self.indexes.sizes().is_empty() {
             return None;
         }
@@ -102,8 +98,7 @@ impl Machine {
             let text = format!(
                 "Worker {worker} is reserved for it: later jobs get only what this job leaves over."
             );
-            let details = Details { worker: Some(worker.clone()), ..Details::default() };
-            return Some(DetailedReason::other(RESERVATION, text, details));
+            return Some(JobReason::HasReservation { text, worker: worker.clone() });
         }
         let (class, size) = (job.class(), job.size());
         let has_room = |it: &&Reservation| {
@@ -129,7 +124,6 @@ impl Machine {
             "Worker {worker} is reserved for {who}, which comes first and needs {}.",
             other.size()
         );
-        let details = Details { worker: Some(worker.clone()), job: id, ..Details::default() };
-        Some(DetailedReason::other(WORKER_RESERVED, text, details))
+        Some(JobReason::WorkerReserved { text, worker: worker.clone(), job: id })
     }
 }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::jobs::reason::details::{DetailedReason, Details};
-use crate::jobs::reason::{SLOT_RESERVED, count};
+use crate::jobs::reason::{JobReason, count};
 use crate::queue::index::ready_lines::{Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
@@ -24,9 +23,6 @@ const RUNNING_MAX: usize = 16_384;
 /// Maximum number of workers, classes and lines to examine when counting the queues ahead.
 const EXAMINED_MAX: usize = 256;
 
-const HOLDERS_WAITING: &str = "holders_waiting";
-const TURN: &str = "turn";
-
 /// The limits that a job shares with other jobs and that are currently reached.
 #[derive(Clone, Copy)]
 pub(super) struct Shortage {
@@ -45,7 +41,7 @@ impl Machine {
     }
 
     /// Names the job for which a ready job's group or queue reserves its last slot.
-    pub(super) fn reserved_slot(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn reserved_slot(&self, job: &Job) -> Option<JobReason> {
         let queue = self.queue(&job.queue).filter(|_| job.is_ready())?;
         let (rules, lane) = (queue.rules.as_ref()?, job.lane());
         let is_last = |limit: Option<u32>, active: u64| limit.map(u64::from) == Some(active + 1);
@@ -66,15 +62,14 @@ impl Machine {
             "{owner} reserves its last slot for job {urgent}, which comes first and is waiting for \
              a worker."
         );
-        let details = Details { group, job: Some(urgent), ..Details::default() };
-        Some(DetailedReason::other(SLOT_RESERVED, text, details))
+        Some(JobReason::SlotReserved { text, group, job: urgent })
     }
 
     /// Finds running jobs that hold a slot which this job needs while they wait for other jobs.
     ///
     /// The caller's token may be limited to this job's queue. A job of another queue is therefore
     /// named only if it waits for this job.
-    pub(super) fn waiting_holders(&self, job: &Job, shortage: Shortage) -> Option<DetailedReason> {
+    pub(super) fn waiting_holders(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         if !(shortage.workers || shortage.queue_limit || shortage.group_limit) {
             return None;
         }
@@ -97,7 +92,7 @@ impl Machine {
             }
             named.truncate(NAMED_MAX);
         }
-        let jobs = Some(named.iter().map(|(id, _)| *id).collect());
+        let jobs = named.iter().map(|(id, _)| *id).collect();
         let named: Vec<_> =
             named.iter().map(|(id, it)| format!("job {id} waits for {it}")).collect();
         let examples =
@@ -107,12 +102,11 @@ impl Machine {
              can start: add slots, or use --after instead of waiting inside a job.",
             count(total, "running job holds a slot", "running jobs hold slots")
         );
-        let details = Details { running: Some(total), jobs, ..Details::default() };
-        (total > 0).then(|| DetailedReason::other(HOLDERS_WAITING, text, details))
+        (total > 0).then_some(JobReason::HoldersWaiting { text, running: total, jobs })
     }
 
     /// Counts the other groups and queues whose turn comes before this job's.
-    pub(super) fn turn(&self, job: &Job, shortage: Shortage) -> Option<DetailedReason> {
+    pub(super) fn turn(&self, job: &Job, shortage: Shortage) -> Option<JobReason> {
         let is_contended = shortage.workers || shortage.queue_limit || shortage.queue_rate;
         if self.level < Level::GROUPS || !is_contended || job.is_held() {
             return None;
@@ -131,13 +125,7 @@ impl Machine {
         let is_more = !(has_all_groups && has_all_queues);
         let at_least = if is_more { "at least " } else { "" };
         let text = format!("It is waiting for its turn, behind {at_least}{}.", ahead.join(" and "));
-        let details = Details {
-            groups: Some(groups),
-            queues: Some(queues),
-            is_more: Some(is_more),
-            ..Details::default()
-        };
-        (!ahead.is_empty()).then(|| DetailedReason::other(TURN, text, details))
+        (!ahead.is_empty()).then_some(JobReason::Turn { text, groups, queues, is_more })
     }
 
     /// Counts the groups that are ahead of a ready job in its line. The jobs without a group count

@@ -1,7 +1,6 @@
 //! Explains why a job that may be crashing its workers has to wait.
 
-use crate::jobs::reason::SUSPECT;
-use crate::jobs::reason::details::{DetailedReason, Details};
+use crate::jobs::reason::JobReason;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -11,7 +10,7 @@ impl Machine {
     /// worker that has a free slot.
     ///
     /// The caller's token may be limited to this job's queue, so the other job is not named.
-    pub(super) fn other_suspects(&self, job: &Job) -> Option<DetailedReason> {
+    pub(super) fn other_suspects(&self, job: &Job) -> Option<JobReason> {
         if !job.is_suspect() {
             return None;
         }
@@ -33,7 +32,6 @@ impl Machine {
             "It may have crashed its worker. A worker runs only one such job at a time, and \
              {worker} is already running one."
         );
-        let details = Details { worker: Some(worker), ..Details::default() };
-        Some(DetailedReason::other(SUSPECT, text, details))
+        Some(JobReason::Suspect { text, worker })
     }
 }

@@ -37,7 +37,7 @@ const LIST_JOBS_DEFAULT: usize = 100;
 /// Responds to a request that needs only an image.
 #[must_use]
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
-    answer_for(machine, request, None).without_details()
+    answer_for(machine, request, None).into_released()
 }
 
 /// Like [`answer`], but a wait treats the jobs outside the queues of `pass` as unknown. The caller
@@ -104,8 +104,8 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             }
         }
         Request::WaitJobs { ids, .. } => waited_for(machine, ids, pass),
-        Request::WhyJob { id } => match machine.why_in_detail(*id) {
-            Some(explanation) => Reply::explained(explanation),
+        Request::WhyJob { id } => match machine.explain(*id) {
+            Some(explanation) => Reply::ExplainedInDetail(Box::new(explanation)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
         Request::ReadAt { read, .. } => read_at(machine, answer_for(machine, read, pass)),

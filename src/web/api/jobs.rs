@@ -125,7 +125,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
         if job.body.is_none() {
             return Err(no_payload(machine, id));
         }
-        let why = (job.status == Status::Running).then(|| machine.why_in_detail(id)).flatten();
+        let why = (job.status == Status::Running).then(|| machine.explain(id)).flatten();
         let usage = machine.job(id).map(|job| machine.job_usage(job));
         Ok(JobShape::whole(&job)
             .with_usage(usage.as_ref())
@@ -150,11 +150,11 @@ pub(super) async fn why(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, move |machine| {
-        let why = machine.why_in_detail(id).filter(|why| call.pass.is_for(&why.plain.queue));
+        let why = machine.explain(id).filter(|why| call.pass.is_for(&why.queue));
         let why = why.ok_or_else(|| no_such_job(machine, id))?;
         // A historical read uses the log's clock.
         let is_past = matches!(consistency, Consistency::AtIndex(_));
-        Ok(WhyShape::new(&if is_past { why } else { why.with_time(clock::wall()) }))
+        Ok(WhyShape::new(&if is_past { why } else { why.as_of(clock::wall()) }))
     })
     .await
 }

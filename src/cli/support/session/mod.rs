@@ -181,8 +181,7 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
-        self.read_in_detail(read, consistency)
-            .map(|(reply, index)| (reply.without_details(), index))
+        self.read_in_detail(read, consistency).map(|(reply, index)| (reply.into_released(), index))
     }
 
     /// Like [`Session::read`], but the response may be [`Reply::ExplainedInDetail`].

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use crate::format::lease::detached_counts;
-use crate::jobs::reason::Reason;
+use crate::jobs::reason::JobReason;
 use crate::types::{JobId, Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::search::{Failing, Stalled, failure};
@@ -122,11 +122,13 @@ pub(super) fn stuck(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Option
 }
 
 fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Option<Finding> {
-    let why = seen.machine.why(id)?;
+    let why = seen.machine.explain(id)?;
     let reason = why.reasons.iter().find(|reason| {
         matches!(
             reason,
-            Reason::NoWorker { .. } | Reason::NoWorkerWithTags { .. } | Reason::Closed { .. }
+            JobReason::NoWorker { .. }
+                | JobReason::NoWorkerWithTags { .. }
+                | JobReason::Closed { .. }
         )
     })?;
     Some(bad(html! {

@@ -4,9 +4,7 @@ use maud::{Markup, html};
 
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Status;
-use crate::jobs::reason::{
-    Explanation, GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, LEASE, OUT_OF_CONTACT, Reason,
-};
+use crate::jobs::reason::{DetailedExplanation, JobReason, worded_reason};
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::types::JobId;
@@ -19,13 +17,13 @@ use crate::web::pages::widgets::links::{queue_path, to_job};
 const RESUMABLE_MAX: usize = 6;
 
 pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
-    let Some(why) = seen.machine.why(job.id) else { return html! {} };
+    let Some(why) = seen.machine.explain(job.id) else { return html! {} };
     let why = why.as_of(frame.now);
     // Other parts of the page show where a job runs, its lease, and how it ended.
-    let is_shown = |it: &&Reason| {
-        !matches!(it, Reason::Running { .. } | Reason::Ended { .. }) && it.name() != LEASE
+    let is_shown = |it: &&JobReason| {
+        !matches!(it, JobReason::Running { .. } | JobReason::Ended { .. } | JobReason::Lease { .. })
     };
-    let reasons: Vec<&Reason> = why.reasons.iter().filter(is_shown).collect();
+    let reasons: Vec<&JobReason> = why.reasons.iter().filter(is_shown).collect();
     html! {
         @if !reasons.is_empty() {
             section #why {
@@ -33,7 +31,7 @@ pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                 ul .findings { @for reason in reasons {
                     li .holds[reason.holds()] .neutral[!reason.holds()] {
                         span {
-                            @if let Reason::Other { text, .. } = reason {
+                            @if let worded_reason!(text) = reason {
                                 (with_links(seen, frame, job, text))
                             } @else { (sentence(frame, &why, reason)) }
                         }
@@ -56,30 +54,30 @@ fn with_links(seen: &Seen<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
     } }
 }
 
-/// Like [`Explanation::sentence`], but with links and clock times.
+/// Like [`DetailedExplanation::sentence`], but with links and clock times.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no link or time")]
-pub(super) fn sentence(frame: &Frame, why: &Explanation, reason: &Reason) -> Markup {
+pub(super) fn sentence(frame: &Frame, why: &DetailedExplanation, reason: &JobReason) -> Markup {
     match reason {
-        Reason::Delayed { until_ms } => html! { "Scheduled for " (frame.when(*until_ms)) "." },
-        Reason::Retry { attempt, until_ms: Some(until), .. } => {
+        JobReason::Delayed { until_ms } => html! { "Scheduled for " (frame.when(*until_ms)) "." },
+        JobReason::Retry { attempt, until_ms: Some(until), .. } => {
             html! { "Attempt " (attempt) " is scheduled for " (frame.when(*until)) "." }
         }
-        Reason::Retry { attempt, .. } => html! { "Attempt " (attempt) " is due." },
-        Reason::Expires { until_ms } => {
+        JobReason::Retry { attempt, .. } => html! { "Attempt " (attempt) " is due." },
+        JobReason::Expires { until_ms } => {
             html! { "Expires at " (frame.when(*until_ms)) " unless it starts before then." }
         }
-        Reason::After { job, status, more, .. } => html! {
+        JobReason::After { job, status, more, .. } => html! {
             "Waiting for job " (to_job(frame, *job))
             " (" (status.map_or("finished", Status::as_str)) ")"
             @if *more > 0 { " and " (count(*more, "other job", "other jobs")) } "."
             @if reason.needs_retry() { " Retry that job to continue." }
         },
-        Reason::Batch { open, submitted, is_closed } => html! {
+        JobReason::Batch { open, submitted, is_closed } => html! {
             "Waiting for " a href=(frame.link(&format!("batches/{}", why.id))) { "its batch" } ": "
             (open) " of " (count(*submitted, "job", "jobs")) " unfinished."
             @if !is_closed { " The batch is still open." }
         },
-        Reason::NoWorkerWithTags { missing, .. } if !missing.is_empty() => html! {
+        JobReason::NoWorkerWithTags { missing, .. } if !missing.is_empty() => html! {
             "No worker has the tag "
             @for (at, tag) in missing.iter().enumerate() { @if at > 0 { " or " } code { (tag) } }
             "."
@@ -89,38 +87,40 @@ pub(super) fn sentence(frame: &Frame, why: &Explanation, reason: &Reason) -> Mar
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no remedy")]
-fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &Reason) -> Markup {
+fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &JobReason) -> Markup {
     let queue = ("queue", job.queue.as_str());
     match reason {
-        Reason::Paused { .. } => button(frame, "Resume queue", "resume", &[queue]),
-        Reason::AtLimit { .. } => {
+        JobReason::Paused { .. } => button(frame, "Resume queue", "resume", &[queue]),
+        JobReason::AtLimit { .. } => {
             button(frame, "Remove limit", "limit", &[queue, ("value", "none")])
         }
-        Reason::Rate { .. } => {
+        JobReason::Rate { .. } => {
             button(frame, "Remove rate limit", "rate", &[queue, ("value", "none")])
         }
-        Reason::Batch { is_closed: false, .. } => {
+        JobReason::Batch { is_closed: false, .. } => {
             confirmed(frame, "Close batch", "close", &[("id", &job.id.to_string())])
         }
-        Reason::Closed { .. } => resume_workers(seen, frame, job),
-        Reason::Other { name, .. } if name == OUT_OF_CONTACT => html! {
+        JobReason::Closed { .. } => resume_workers(seen, frame, job),
+        JobReason::OutOfContact { .. } => html! {
             @if let Some(lease) = seen.machine.lease_of(job.id) {
                 @let target = [("worker", lease.worker.as_str())];
                 (confirmed(frame, "Forget worker", "forget-worker", &target))
             }
         },
-        Reason::Other { name, .. } if name == GROUP_HELD => html! {
+        JobReason::GroupHeld { .. } => html! {
             @if let Some(target) = seen.machine.job_to_end_hold(job) {
                 (button(frame, "End hold", "run-now", &[("id", &target.id.to_string())]))
             }
         },
-        Reason::Other { name, .. }
-            if [GROUP_AT_LIMIT, GROUP_ORDER, GROUP_RATE].contains(&&**name) =>
-        {
+        JobReason::GroupAtLimit { .. }
+        | JobReason::GroupOrder { .. }
+        | JobReason::GroupRate { .. } => {
             let url = frame.link(&queue_path(&job.queue));
             html! { a .button .small href={ (url) "#groups" } { "View groups" } }
         }
-        Reason::NoWorker { .. } | Reason::NoWorkerWithTags { .. } | Reason::Full { .. } => {
+        JobReason::NoWorker { .. }
+        | JobReason::NoWorkerWithTags { .. }
+        | JobReason::Full { .. } => {
             html! { a .button .small href=(frame.link("workers")) { "View workers" } }
         }
         _ => html! {},
