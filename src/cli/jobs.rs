@@ -3,16 +3,13 @@
 use clap::Args;
 
 use crate::cli::show;
-use crate::cli::support::checkpoints;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
-use crate::cli::support::leases;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::read_options::{ReadArgs, Seen};
-use crate::cli::support::resources;
 use crate::cli::support::result_collector::Collector;
 use crate::cli::support::session::Session;
 use crate::format::display::{moment, or_nothing, plain};
@@ -155,17 +152,12 @@ pub struct CancelArgs {
 }
 
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
-    let job =
-        args.reads.job(job_ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?;
-    let lease = leases::of_job(&job, args.reads, session);
-    let usage = resources::usage_of(&job, args.reads, session);
+    let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
+    let record = args.reads.record(id, session)?;
     if session.json() {
-        let shape = JobShape::whole(&job).with_lease(lease).with_usage(usage.as_ref());
-        out.json(&shape.with_checkpoints(&checkpoints::of_job(&job, args.reads, session)))?;
+        out.json(&JobShape::of_record(&record))?;
     } else {
-        let mut fields = show::options_and_lease(&job, lease, session);
-        fields.extend(show::usage_fields(&job, usage.as_ref(), session));
-        describe(&job, fields, args.reads.when(), out)?;
+        describe(&record.job, show::record_fields(&record, session), args.reads.when(), out)?;
     }
     out.flush().map(|()| Exit::Ok)
 }

@@ -7,24 +7,21 @@ use crate::cli::support::checkpoints;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
-use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
-use crate::cli::support::resources;
 use crate::cli::support::session::Session;
 use crate::cli::workers::in_a_row;
 use crate::format::display::{command_line, moment, plain};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
-use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
 use crate::format::resources::usage_in_words;
 use crate::format::timeline::asked_until;
-use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::duration::in_words as span_in_words;
 use crate::jobs::intake::Progress;
+use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::reason::roughly;
@@ -57,46 +54,21 @@ pub struct ShowArgs {
 
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
-    let job = args.reads.job(id, session)?;
-    show_with_lease(
-        &job,
-        leases::of_job(&job, args.reads, session),
-        resources::usage_of(&job, args.reads, session).as_ref(),
-        &checkpoints::of_job(&job, args.reads, session),
-        args.reads.when(),
-        session,
-        out,
-    )
+    show_record(&args.reads.record(id, session)?, args.reads.when(), session, out)
 }
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).
-pub fn show(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outcome {
-    show_with_lease(
-        job,
-        None,
-        None,
-        &checkpoints::of_job(job, ReadArgs::default(), session),
-        when,
-        session,
-        out,
-    )
-}
-
-fn show_with_lease(
-    job: &JobView,
-    lease: Option<AttemptLeaseShape>,
-    usage: Option<&JobUsage>,
-    saved: &[Checkpoint],
+pub(crate) fn show_record(
+    record: &JobRecord,
     when: &str,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
     if session.json() {
-        out.json(
-            &JobShape::whole(job).with_lease(lease).with_usage(usage).with_checkpoints(saved),
-        )?;
+        out.json(&JobShape::of_record(record))?;
         return out.flush().map(|()| Exit::Ok);
     }
+    let job = &record.job;
     let fields = [
         ("id", job.id.to_string()),
         ("queue", job.queue.to_string()),
@@ -104,13 +76,12 @@ fn show_with_lease(
         ("progress", progress_in_words(job)),
         ("job", body_in_words(job)),
     ];
-    let fields = fields.into_iter().chain(options_and_lease(job, lease, session));
-    self::fields(fields.chain(usage_fields(job, usage, session)), out)?;
+    self::fields(fields.into_iter().chain(record_fields(record, session)), out)?;
     out.line("")?;
     for (at, what) in in_words(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
     }
-    checkpoints::show(saved, out)?;
+    checkpoints::show(&record.checkpoints, out)?;
     out.flush().map(|()| Exit::Ok)
 }
 
@@ -241,8 +212,15 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     words
 }
 
+/// Returns a job's options, lease and usage, as names and values.
+pub(super) fn record_fields(record: &JobRecord, session: &Session) -> Vec<(&'static str, String)> {
+    let mut fields = options_and_lease(&record.job, record.lease, session);
+    fields.extend(usage_fields(&record.job, record.usage.as_ref(), session));
+    fields
+}
+
 /// Returns what a job holds and has used, as names and values.
-pub(super) fn usage_fields(
+fn usage_fields(
     job: &JobView,
     usage: Option<&JobUsage>,
     session: &Session,
@@ -271,15 +249,15 @@ pub(super) fn usage_fields(
 }
 
 /// Like [`options_in_words`], but with the running attempt's lease in place of the job's option.
-pub(super) fn options_and_lease(
+fn options_and_lease(
     job: &JobView,
-    lease: Option<AttemptLeaseShape>,
+    lease: Option<RunningLease>,
     session: &Session,
 ) -> Vec<(&'static str, String)> {
     let mut words = options_in_words(job);
     let Some(lease) = lease else { return words };
     let option = words.iter().position(|(name, _)| *name == "lease").map(|at| words.remove(at).1);
-    let length = span_in_words(lease.lease_ms.0);
+    let length = span_in_words(lease.lease_ms);
     let option = option.filter(|option| !option.is_empty() && *option != length);
     let worker = job.worker.as_ref().map(WorkerId::as_str).unwrap_or_default();
     let remark = match (lease.worker_too_old, option) {
@@ -292,7 +270,7 @@ pub(super) fn options_and_lease(
     };
     words.push(("lease", length + &remark));
     if let Some((since, until)) = lease.detached_ms.zip(lease.expires_ms) {
-        let (since, until) = (moment(Millis(since.0)), moment(Millis(until.0)));
+        let (since, until) = (moment(since), moment(until));
         let forget = format!("{} worker forget {worker}", session.program());
         words.extend([
             ("contact", format!("worker {worker} is out of contact since {since}")),

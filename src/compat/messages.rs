@@ -2,14 +2,33 @@
 
 use crate::wire::error::WireError;
 use crate::wire::frame::Frame;
-use crate::wire::message::Reply;
+use crate::wire::message::{Reply, Request};
+
+impl Request {
+    /// Decodes a request and enforces every limit of `wire-spec.md` §3. A request for a job's
+    /// record becomes a [`Request::GetJob`], as it does on an older node.
+    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
+        Self::decode(frame).map(Self::into_released)
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other requests have one form")]
+    fn into_released(self) -> Self {
+        match self {
+            Self::GetJobRecord { id } => Self::GetJob { id },
+            Self::ReadAt { consistency, read } => {
+                Self::ReadAt { consistency, read: Box::new(read.into_released()) }
+            }
+            other => other,
+        }
+    }
+}
 
 impl Reply {
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         Self::decode(frame).map(Self::into_released)
     }
 
-    /// Drops the values that only private types can hold.
+    /// Converts an explanation. A job's record stays, because its caller has asked for it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other responses have one form")]
     pub(crate) fn into_released(self) -> Self {
         match self {

@@ -12,6 +12,8 @@ mod inline_runner;
 mod messages;
 #[cfg(feature = "server")]
 pub(crate) mod old_clients;
+#[cfg(feature = "server")]
+mod old_nodes;
 pub(crate) mod reason;
 
 pub(crate) mod root {
@@ -346,6 +348,7 @@ pub(crate) mod cli_queues {
 
 #[cfg(feature = "server")]
 pub(crate) mod cli_show {
+    pub use crate::compat::old_nodes::show;
     pub use crate::format::timeline::{Event, timeline};
 }
 

@@ -15,17 +15,16 @@ use crate::format::resources::JobUsageShape;
 use crate::format::schema;
 use crate::format::shapes::checkpoints::CheckpointShape;
 use crate::format::timeline::{Event, error_and_note, timeline};
-use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::intake::{Intake, Progress};
+use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
 use crate::jobs::queue_rules::{Rate, Retain};
-use crate::jobs::resources::{JobUsage, Resources, WorkerResources};
-use crate::types::Fence;
+use crate::jobs::resources::{Resources, WorkerResources};
 use crate::types::JobId;
 use crate::wire::health::Finding;
 use crate::wire::message::{ClusterStatus, LogLine, NodeStatus, QueueView, Submitted, WorkerView};
@@ -126,18 +125,16 @@ impl JobShape {
         Self { body, timeline: Some(timeline(job)), ..Self::from(job) }
     }
 
-    pub(crate) fn with_usage(self, usage: Option<&JobUsage>) -> Self {
-        let shape =
-            usage.zip(self.fence).map(|(usage, last)| JobUsageShape::new(usage, Fence(last.0)));
-        Self { usage: shape.unwrap_or_default(), ..self }
-    }
-
-    pub(crate) fn with_checkpoints(self, all: &[Checkpoint]) -> Self {
-        Self { checkpoints: all.iter().map(CheckpointShape::without_value).collect(), ..self }
-    }
-
-    pub(crate) fn with_lease(self, attempt_lease: Option<AttemptLeaseShape>) -> Self {
-        Self { attempt_lease, ..self }
+    /// Like [`JobShape::whole`], with the job's lease, usage and checkpoints.
+    pub(crate) fn of_record(record: &JobRecord) -> Self {
+        let JobRecord { job, lease, usage, checkpoints } = record;
+        let usage = usage.as_ref().zip(job.fence);
+        Self {
+            attempt_lease: lease.map(AttemptLeaseShape::from),
+            usage: usage.map(|(usage, last)| JobUsageShape::new(usage, last)).unwrap_or_default(),
+            checkpoints: checkpoints.iter().map(CheckpointShape::without_value).collect(),
+            ..Self::whole(job)
+        }
     }
 }
 

@@ -7,9 +7,8 @@ use serde::Serialize;
 
 use crate::format::number::Number;
 use crate::format::values;
-use crate::jobs::job::{JobView, Status};
-use crate::jobs::lease::{LEASE_MS_MIN, Lease, LeaseView};
-use crate::jobs::reason::{DetailedExplanation, JobReason, ReasonKeys};
+use crate::jobs::job::record::RunningLease;
+use crate::jobs::lease::{Lease, LeaseView};
 use crate::types::WorkerId;
 
 /// Parses `auto` or a duration.
@@ -36,42 +35,26 @@ pub(crate) fn detached_counts(leases: impl Iterator<Item = LeaseView>) -> BTreeM
 #[schemars(rename = "JobLease")]
 pub(crate) struct AttemptLeaseShape {
     /// How long the attempt may run without contact with a leader.
-    pub(crate) lease_ms: Number,
+    lease_ms: Number,
     /// The job should have a longer lease, but its worker does not support one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) worker_too_old: bool,
+    worker_too_old: bool,
     /// When the worker was found to be out of contact, if it still is.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) detached_ms: Option<Number>,
+    detached_ms: Option<Number>,
     /// The earliest time at which the attempt expires, unless the worker returns.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) expires_ms: Option<Number>,
+    expires_ms: Option<Number>,
 }
 
-impl AttemptLeaseShape {
-    /// Extracts the lease of a job's running attempt. Returns `None` if the job is not running, or
-    /// if the explanation is about another attempt.
-    pub(crate) fn of(job: &JobView, why: &DetailedExplanation) -> Option<Self> {
-        let is_same_attempt = |it: &JobReason| matches!(it, JobReason::Running { fence, .. } if Some(*fence) == job.fence);
-        if job.status != Status::Running || !why.reasons.iter().any(is_same_attempt) {
-            return None;
+impl From<RunningLease> for AttemptLeaseShape {
+    fn from(lease: RunningLease) -> Self {
+        Self {
+            lease_ms: Number(lease.lease_ms),
+            worker_too_old: lease.worker_too_old,
+            detached_ms: lease.detached_ms.map(|at| Number(at.0)),
+            expires_ms: lease.expires_ms.map(|at| Number(at.0)),
         }
-        let found = why.reasons.iter().find(|it| {
-            matches!(
-                it,
-                JobReason::Lease { .. }
-                    | JobReason::LeaseUnsupported { .. }
-                    | JobReason::OutOfContact { .. }
-            )
-        });
-        let details = found.cloned().map(ReasonKeys::from);
-        let details = details.as_ref();
-        Some(Self {
-            lease_ms: Number(details.and_then(|it| it.lease_ms).unwrap_or(LEASE_MS_MIN)),
-            worker_too_old: matches!(found, Some(JobReason::LeaseUnsupported { .. })),
-            detached_ms: details.and_then(|it| it.since_ms).map(|at| Number(at.0)),
-            expires_ms: details.and_then(|it| it.until_ms).map(|at| Number(at.0)),
-        })
     }
 }
 

@@ -123,6 +123,7 @@ impl Readers {
         let has_payloads = matches!(
             request.plain(),
             Request::GetJob { .. }
+                | Request::GetJobRecord { .. }
                 | Request::Reserve { .. }
                 | Request::ReadInputs(_)
                 | Request::ReadCheckpoints { fence: Some(_), .. }

@@ -98,6 +98,10 @@ impl Job {
         self.extra.as_ref()?.checkpoints.as_deref()
     }
 
+    pub(crate) fn has_checkpoints(&self) -> bool {
+        self.checkpoint_records().is_some()
+    }
+
     /// Returns the checkpoints in the order of their first saves.
     pub(crate) fn checkpoints(&self) -> Vec<Checkpoint> {
         let mut all: Vec<_> =

@@ -569,7 +569,7 @@ impl Job {
         resources: Resources,
     ) -> Attempt {
         let is_hidden = is_planted(Bug::AssignmentHidesSteps) && self.attempt == 1;
-        let has_checkpoints = self.checkpoint_records().is_some() && !is_hidden;
+        let has_checkpoints = self.has_checkpoints() && !is_hidden;
         let options = self.options();
         let details = match self.asked() {
             Some(_) => JobDetails { resources, ..JobDetails::of(options, self.attempts_used()) },

@@ -111,6 +111,7 @@ impl<W> Replica<W> {
                 self.reserve(waiter, parked, deadline(arrived, wait_ms));
             }
             Request::GetJob { .. }
+            | Request::GetJobRecord { .. }
             | Request::ListJobs(_)
             | Request::WaitJobs { .. }
             | Request::ListQueues(_)

@@ -118,6 +118,8 @@ impl Request {
             Self::NoteAttempt(note) => named::append(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
             Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
+            &Self::GetJob { id } => named::append(&GetBody { id, record: false }, out),
+            &Self::GetJobRecord { id } => named::append(&GetBody { id, record: true }, out),
             Self::ListJobs(filter) => named::append(filter, out),
             Self::ListQueues(filter) => named::append(filter, out),
             Self::ReportProgress(report) => {
@@ -147,7 +149,7 @@ impl Request {
     /// Decodes a request and enforces every limit of `wire-spec.md` §3. An excessive value is
     /// either rejected or capped. Later code does not check the limits again. As an exception, each
     /// job of a batch is validated when it is applied.
-    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
+    pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
         let name = kind_name(frame, kind::is_request, "a request")?;
         check_header(frame)?;
         if frame.kind == kind::SUBMIT_JOB
@@ -168,6 +170,7 @@ impl Request {
             kind::PING => named::decode(name, body).map(|Nothing {}| Self::Ping),
             kind::SUBMIT_JOB => submit(name, body),
             kind::SUBMIT_BATCH => submit_batch(name, body),
+            kind::GET_JOB => get_job(name, body),
             kind::LIST_JOBS => list_jobs(name, body),
             kind::RETRY_JOBS => retry_jobs(name, body),
             kind::EXTEND_ATTEMPT => named::decode(name, body).map(Self::ExtendAttempt),
@@ -245,6 +248,18 @@ fn submit_batch(name: &'static str, body: &Bytes) -> Result<Request, WireError> 
     }
     check_count(name, "jobs", jobs.len(), BATCH_JOBS_MAX)?;
     Ok(Request::SubmitBatch(jobs))
+}
+
+#[derive(Serialize, Deserialize)]
+struct GetBody {
+    id: JobId,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    record: bool,
+}
+
+fn get_job(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let GetBody { id, record } = named::decode(name, body)?;
+    Ok(if record { Request::GetJobRecord { id } } else { Request::GetJob { id } })
 }
 
 fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {

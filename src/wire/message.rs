@@ -14,6 +14,7 @@ use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::duration::in_words;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
+use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
@@ -83,6 +84,8 @@ pub enum Reply {
     /// New assignments; empty after a timeout.
     Reserved(Vec<Assignment>),
     Job(Box<JobView>),
+    /// The response to a [`Request::GetJobRecord`].
+    JobRecord(Box<JobRecord>),
     /// A page of jobs.
     Jobs {
         /// The jobs, without their bodies.
@@ -181,8 +184,8 @@ pub enum Reply {
     ReadAt {
         /// The last entry that the read saw.
         index: Index,
-        /// Always a [`Reply::Job`], `Jobs`, `Workers`, `Queues` or `Groups`. [`Reply::Explained`]
-        /// has its own index.
+        /// Always a [`Reply::Job`], `JobRecord`, `Jobs`, `Workers`, `Queues` or `Groups`.
+        /// [`Reply::Explained`] has its own index.
         reply: Box<Self>,
     },
     Refused(Refusal),

@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 use tokio_util::codec::Encoder;
 
 use crate::jobs::access::TokenView;
+use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::cron::CronView;
 use crate::jobs::groups::QueueGroups;
+use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::{Assignment, JobView, Status};
-use crate::jobs::resources::WorkerResources;
+use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, NodeId};
 use crate::wire::bodies::{HoldBody, Nothing};
@@ -57,7 +59,7 @@ impl Reply {
             Self::Updated(_) => kind::UPDATED,
             Self::Released { .. } => kind::RELEASED,
             Self::Reserved(_) => kind::RESERVED,
-            Self::Job(_) => kind::JOB,
+            Self::Job(_) | Self::JobRecord(_) => kind::JOB,
             Self::Jobs { .. } => kind::JOBS,
             Self::Waited(_) => kind::WAITED,
             Self::Cancelled(_) => kind::CANCELLED,
@@ -161,6 +163,7 @@ impl Reply {
         )]
         let held = match self {
             Self::Job(job) => job_bytes_max(job),
+            Self::JobRecord(record) => record_bytes_max(record),
             Self::Jobs { jobs, .. } => jobs.iter().map(job_bytes_max).sum(),
             Self::Reserved(jobs) => jobs.iter().map(assignment_bytes_max).sum(),
             Self::Log(lines) => lines.iter().map(line_bytes_max).sum(),
@@ -191,17 +194,12 @@ impl Reply {
             Self::ExplainedInDetail(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
-            Self::Checkpoints(it) => {
-                let each = it.checkpoints.iter().map(|it| ITEM_OVERHEAD_BYTES + it.value.len());
-                ITEM_OVERHEAD_BYTES + each.sum::<usize>()
-            }
+            Self::Checkpoints(it) => checkpoints_bytes_max(&it.checkpoints),
             Self::Workflow(it) => {
                 let ids = it.retryable.len() + it.unfinished.len() + it.queues.len();
                 (1 + it.stages.len()) * ITEM_OVERHEAD_BYTES + ids * RESULT_BYTES
             }
-            Self::Usage(it) => {
-                (1 + it.attempts.len()) * ITEM_OVERHEAD_BYTES + it.resources.memory()
-            }
+            Self::Usage(usage) => usage_bytes_max(usage),
             Self::Resources(workers) => {
                 workers.iter().map(|it| ITEM_OVERHEAD_BYTES + 2 * it.offered.memory()).sum()
             }
@@ -288,7 +286,7 @@ impl Reply {
             kind::RESERVED => {
                 named::decode(name, body).map(|Assignments { jobs }| Self::Reserved(jobs))
             }
-            kind::JOB => named::decode(name, body).map(Self::Job),
+            kind::JOB => read_job(name, body),
             kind::JOBS => named::decode(name, body)
                 .map(|JobsBody { jobs, more, after }| Self::Jobs { jobs, more, after }),
             kind::WAITED => {
@@ -406,6 +404,7 @@ impl Reply {
             Self::Released { count } => named::encode(&CountBody { count: *count }),
             Self::Reserved(jobs) => named::encode(&List { key: "jobs", items: jobs }),
             Self::Job(job) => named::encode(job),
+            Self::JobRecord(record) => encode_record(record),
             Self::Jobs { jobs, more, after } => {
                 named::encode(&JobsOut { jobs, more: *more, after: *after })
             }
@@ -458,6 +457,7 @@ impl Reply {
                 | Self::AttemptRead { .. }
                 | Self::Reserved(_)
                 | Self::Job(_)
+                | Self::JobRecord(_)
                 | Self::Jobs { .. }
                 | Self::Waited(_)
                 | Self::Workers(_)
@@ -483,6 +483,41 @@ impl Reply {
         );
         Refusal { unknown: !is_read, ..Refusal::new(Code::ResourceExhausted, message) }
     }
+}
+
+/// The key that `JOB` has in addition to the job's, if the request asked for it.
+#[derive(Serialize, Deserialize)]
+struct RecordKey {
+    record: Option<RecordBody>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RecordBody {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lease: Option<RunningLease>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    usage: Option<JobUsage>,
+    #[serde(default, deserialize_with = "list")]
+    checkpoints: Vec<Checkpoint>,
+}
+
+fn encode_record(record: &JobRecord) -> Bytes {
+    let JobRecord { job, lease, usage, checkpoints } = record;
+    let added =
+        RecordBody { lease: *lease, usage: usage.clone(), checkpoints: checkpoints.clone() };
+    let (added, mut body) = (RecordKey { record: Some(added) }, BytesMut::new());
+    reads::add_pair(&named::encode(job), &named::encode(&added), &mut body);
+    body.freeze()
+}
+
+fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
+    let job: Box<JobView> = named::decode(name, body)?;
+    Ok(match named::decode::<RecordKey>(name, body)?.record {
+        Some(RecordBody { lease, usage, checkpoints }) => {
+            Reply::JobRecord(Box::new(JobRecord { job: *job, lease, usage, checkpoints }))
+        }
+        None => Reply::Job(job),
+    })
 }
 
 #[derive(Serialize, Deserialize)]
@@ -533,6 +568,20 @@ fn job_bytes_max(job: &JobView) -> usize {
     let texts =
         texts + job.preview.as_ref().map_or(0, |preview| preview.len() + "preview".len() + 4);
     ITEM_OVERHEAD_BYTES + texts + options + past + job.body.as_ref().map_or(0, body_bytes_max)
+}
+
+fn record_bytes_max(record: &JobRecord) -> usize {
+    let usage = record.usage.as_ref().map_or(0, usage_bytes_max);
+    job_bytes_max(&record.job) + usage + checkpoints_bytes_max(&record.checkpoints)
+}
+
+fn usage_bytes_max(usage: &JobUsage) -> usize {
+    (1 + usage.attempts.len()) * ITEM_OVERHEAD_BYTES + usage.resources.memory()
+}
+
+fn checkpoints_bytes_max(checkpoints: &[Checkpoint]) -> usize {
+    let each = checkpoints.iter().map(|it| ITEM_OVERHEAD_BYTES + it.value.len());
+    ITEM_OVERHEAD_BYTES + each.sum::<usize>()
 }
 
 fn assignment_bytes_max(job: &Assignment) -> usize {

@@ -181,6 +181,11 @@ requests! {
         WriteCheckpoint(Box<CheckpointWrite>),
         /// Requeues a worker's jobs: `Reply::Released`. Leader only.
         ReleaseJobs(Release),
+        /// Reads one job: `Reply::Job`. Linearizable on any node.
+        GetJob { id: JobId },
+        /// Like [`Request::GetJob`], with the job's lease, usage and checkpoints:
+        /// `Reply::JobRecord`. An older node responds with `Reply::Job`.
+        GetJobRecord { id: JobId },
         /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
         ListJobs(Box<Filter>),
         /// Like [`Request::GetClusterStatus`], with the findings: `Reply::Health`. An older node
@@ -243,8 +248,8 @@ requests! {
         /// own index.
         ReadAt {
             consistency: Consistency,
-            /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues`, `ListGroups`
-            /// or `WhyJob`.
+            /// Always a [`Request::GetJob`], `GetJobRecord`, `ListJobs`, `ListWorkers`,
+            /// `ListQueues`, `ListGroups` or `WhyJob`.
             read: Box<Self>,
         },
     }
@@ -264,8 +269,6 @@ requests! {
             #[serde(default)]
             wait_ms: u64,
         } = RESERVE,
-        /// Reads one job: `Reply::Job`. Linearizable on any node.
-        GetJob { id: JobId } = GET_JOB,
         /// Waits up to `wait_ms` for all the jobs to finish: `Reply::Waited`. Any node.
         WaitJobs {
             /// At most [`WAIT_JOBS_MAX`].
@@ -555,7 +558,7 @@ impl Request {
             // Reads.
             Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").since(Level::ORDERING) },
             Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").since(Level::RESILIENCE) },
-            Self::GetJob { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
+            Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
@@ -657,8 +660,7 @@ impl Request {
                 check_fault(name, limits.fault().or_else(|| retain.as_ref()?.fault()))?;
             }
             // The types of their fields limit these requests.
-            Self::GetJob { .. }
-            | Self::WhyJob { .. }
+            Self::WhyJob { .. }
             | Self::CloseBatch { .. }
             | Self::RunStaged { .. }
             | Self::GetClusterStatus { .. }
@@ -685,6 +687,8 @@ impl Request {
             | Self::NoteAttempt(_)
             | Self::WriteCheckpoint(_)
             | Self::ReleaseJobs(_)
+            | Self::GetJob { .. }
+            | Self::GetJobRecord { .. }
             | Self::ListJobs(_)
             | Self::ListWorkers
             | Self::GetHealth { .. }
@@ -830,6 +834,7 @@ impl Request {
                 jobs.iter().map(|job| job.id).collect()
             }
             Self::GetJob { id }
+            | Self::GetJobRecord { id }
             | Self::WhyJob { id }
             | Self::GetUsage { id }
             | Self::GetWorkflow { id }

@@ -215,6 +215,7 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other responses need no filtering")]
     match reply {
         Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(no_job(job.id)),
+        Reply::JobRecord(it) if !pass.is_for(&it.job.queue) => Reply::Refused(no_job(it.job.id)),
         Reply::Usage(usage) if !pass.is_for(&usage.queue) => Reply::Refused(no_job(usage.id)),
         Reply::Checkpoints(it) if !pass.is_for(&it.queue) => Reply::Refused(no_job(it.id)),
         Reply::Workflow(it) => match it.queues.iter().position(|queue| !pass.is_for(queue)) {

@@ -150,7 +150,7 @@ impl Server {
         while let Some(frame) = frames.next().await.transpose()? {
             // A command that pipelines requests must not delay the worker's heartbeats.
             async_std::task::yield_now().await;
-            let response = match Request::from_frame(&frame) {
+            let response = match Request::decode(&frame) {
                 Ok(request) => self.respond(attempt, request).await,
                 Err(error) if error.is_skippable() => continue,
                 Err(error) => Err(error.into()),
@@ -208,6 +208,7 @@ impl Server {
                 self.call(Request::ReadInputs(ReadInputs { fence: Some(own.1), ..*read })).await?
             }
             Request::GetJob { .. }
+            | Request::GetJobRecord { .. }
             | Request::WaitJobs { .. }
             | Request::ReadOutput(_)
             | Request::ReadAt { .. } => return self.read(own, &request).await,
@@ -230,7 +231,7 @@ impl Server {
             // The node is too old. After a denial, clients try their other credentials.
             Err(no)
                 if no.code == Code::FailedPrecondition
-                    && matches!(read, Request::GetJob { .. }) =>
+                    && matches!(read, Request::GetJob { .. } | Request::GetJobRecord { .. }) =>
             {
                 Err(Refusal { code: Code::PermissionDenied, ..no })
             }

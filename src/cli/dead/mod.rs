@@ -16,6 +16,7 @@ use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
+use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::client::bulk::Outline;
 use crate::format::display::{counted_jobs, quote};
@@ -229,13 +230,15 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         DeadVerb::List(args) => list(args, session, out),
         DeadVerb::Show(args) => {
-            let job = session.get(job_ids::to_see(&args.id, session)?)?;
+            let record =
+                ReadArgs::default().record(job_ids::to_see(&args.id, session)?, session)?;
+            let job = &record.job;
             if job.status != Status::Failed {
-                let failure = not_dead(&job, session);
+                let failure = not_dead(job, session);
                 let message = format!("job {}: {}", job.id, failure.message);
                 return Err(Failure { message, ..failure });
             }
-            show::show(&job, "now", session, out)
+            show::show_record(&record, "now", session, out)
         }
         DeadVerb::Retry(args) => {
             let mode = RetryMode { ignores_after: args.ignore_after, restarts: args.restart };

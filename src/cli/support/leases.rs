@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use crate::cli::support::exit::Failure;
-use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
 use crate::client::leases::Leases;
-use crate::format::lease::AttemptLeaseShape;
-use crate::jobs::job::{JobView, Status};
 use crate::jobs::lease::Lease;
 use crate::types::{JobId, Level, WorkerId};
 use crate::wire::message::{Reply, Request};
@@ -19,20 +16,6 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 /// Returns whether the cluster can have leases. The session must have sent a request already.
 pub(super) fn are_supported(session: &Session) -> bool {
     session.async_client().has_seen_level(Level::RESILIENCE)
-}
-
-/// Returns the lease of a job's running attempt. The job is still worth showing if this fails, as
-/// it does with a job token.
-pub(in crate::cli) fn of_job(
-    job: &JobView,
-    reads: ReadArgs,
-    session: &Session,
-) -> Option<AttemptLeaseShape> {
-    if job.status != Status::Running || !are_supported(session) {
-        return None;
-    }
-    let reads = ReadArgs { show_index: false, ..reads };
-    AttemptLeaseShape::of(job, &reads.explain(job.id, session).ok()?)
 }
 
 /// Returns the worker from which a job's attempt is detached, if that can be found out quickly.

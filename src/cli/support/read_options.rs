@@ -8,6 +8,7 @@ use crate::client::reads::Page;
 use crate::format::values;
 use crate::jobs::groups::{GroupRules, QueueGroups};
 use crate::jobs::job::JobView;
+use crate::jobs::job::record::JobRecord;
 use crate::jobs::reason::DetailedExplanation;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::{
@@ -99,6 +100,20 @@ impl ReadArgs {
     pub fn job(&self, id: JobId, session: &Session) -> Result<JobView, Failure> {
         let reply = self.ask(Request::GetJob { id }, session)?;
         if let Reply::Job(job) = reply { Ok(*job) } else { Err(misplaced(&reply)) }
+    }
+
+    /// Fetches a job with its lease, usage and checkpoints.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other response has a job")]
+    pub(in crate::cli) fn record(
+        &self,
+        id: JobId,
+        session: &Session,
+    ) -> Result<JobRecord, Failure> {
+        match self.ask(Request::GetJobRecord { id }, session)? {
+            Reply::JobRecord(record) => Ok(*record),
+            Reply::Job(job) => Ok(self.record_from_old_node(*job, session)),
+            other => Err(misplaced(&other)),
+        }
     }
 
     pub(crate) fn explain(

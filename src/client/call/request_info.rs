@@ -26,7 +26,9 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
         _ if request.call().reply != reply.kind() => false,
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => is_of(job, submitted),
-        (Request::GetJob { id }, Reply::Job(job)) => *id == job.id,
+        (Request::GetJob { id } | Request::GetJobRecord { id }, Reply::Job(job)) => *id == job.id,
+        (Request::GetJobRecord { id }, Reply::JobRecord(record)) => *id == record.job.id,
+        (Request::GetJob { .. }, Reply::JobRecord(_)) => false,
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
         (Request::WhyJob { id }, Reply::ExplainedInDetail(it)) => *id == it.id,
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {

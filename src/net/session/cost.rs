@@ -72,6 +72,7 @@ pub(super) fn memory_of_answer(request: &Request) -> usize {
         | Request::ListLeases { job: None, .. }
         | Request::ListResources { .. }
         | Request::ReadCheckpoints { name: None, .. }
+        | Request::GetJobRecord { .. }
         | Request::GetWorkflow { .. }
         | Request::ListQueues(_)
         | Request::ListGroups { .. }

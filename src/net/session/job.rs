@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::JobView;
+use crate::jobs::job::record::JobRecord;
 use crate::net::auth::job_token::Attempt;
 use crate::net::auth::login;
 use crate::net::connection;
@@ -44,7 +45,7 @@ pub(super) async fn serve(
         let epoch = arrivals.received();
         // A command that pipelines requests must not monopolize the thread.
         async_std::task::yield_now().await;
-        let reply = match (Request::from_frame(&frame), epoch.check()) {
+        let reply = match (Request::decode(&frame), epoch.check()) {
             (Ok(request @ Request::Ping), _) | (Ok(request), Ok(())) => {
                 respond(ctx, attempt, request).await.unwrap_or_else(Reply::Refused)
             }
@@ -82,8 +83,11 @@ pub(super) async fn respond(
         }
         Request::ReadOutput(read) => return output(ctx, attempt, read.clone()).await,
         Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,
-        request => matches!(request.plain(), Request::GetJob { .. } | Request::WaitJobs { .. })
-            .then(|| request.jobs()),
+        request => matches!(
+            request.plain(),
+            Request::GetJob { .. } | Request::GetJobRecord { .. } | Request::WaitJobs { .. }
+        )
+        .then(|| request.jobs()),
     };
     login::check_readable(ctx, attempt, ids.ok_or_else(login::beyond_job_token)?).await?;
     let wait = Duration::from_millis(request.wait_ms().unwrap_or_default());
@@ -105,8 +109,8 @@ async fn output(ctx: &Arc<Ctx>, attempt: Attempt, read: ReadOutput) -> Result<Re
     Ok(reply)
 }
 
-/// Removes the command, payload and options, which may contain secrets. The job `own` is left
-/// intact.
+/// Removes the command, payload and options, which may contain secrets, and all that a record adds
+/// to a job. The job `own` is left intact.
 fn redact(reply: &mut Reply, own: JobId) {
     let redact_job = |job: &mut JobView| {
         if job.id != own {
@@ -116,6 +120,10 @@ fn redact(reply: &mut Reply, own: JobId) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other reply is requested here")]
     match reply {
         Reply::Job(job) => redact_job(job),
+        Reply::JobRecord(record) if record.job.id != own => {
+            redact_job(&mut record.job);
+            **record = JobRecord::bare(record.job.clone());
+        }
         Reply::Waited(jobs) => jobs.iter_mut().flatten().for_each(redact_job),
         Reply::ReadAt { reply, .. } => redact(reply, own),
         _ => {}

@@ -490,7 +490,7 @@ impl Session {
 
     /// Handles one frame: responds to it, relays it, or passes it to the Raft thread.
     fn take(&mut self, frame: &Frame, view: &View, arrived: Ticks, fresh: &Result<Epoch, Refusal>) {
-        let request = match Request::from_frame(frame) {
+        let request = match Request::decode(frame) {
             Ok(request) => request,
             Err(error) if error.is_skippable() => return,
             Err(error) => return self.refuse(frame.corr, Refusal::from(error)),

@@ -96,7 +96,7 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             .await
         }
         Request::ReadAsAttempt { job, fence, kind, body, wait_ms } => {
-            let read = Request::from_frame(&Frame::new(kind, 0, body))?;
+            let read = Request::decode(&Frame::new(kind, 0, body))?;
             // A worker sends writes itself, so that the leader checks its token again.
             if read.is_change() {
                 return Err(login::beyond_job_token());

@@ -3,6 +3,7 @@
 mod assignments;
 mod inputs;
 pub mod list;
+mod record;
 mod summaries;
 pub mod why;
 mod why_ahead;

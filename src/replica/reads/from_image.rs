@@ -3,6 +3,7 @@
 use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::Status;
+use crate::jobs::job::record::JobRecord;
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
@@ -92,6 +93,10 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             Some(view) => Reply::Job(Box::new(view)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
+        Request::GetJobRecord { id } => match job_record(machine, *id) {
+            Ok(record) => Reply::JobRecord(Box::new(record)),
+            Err(refusal) => Reply::Refused(refusal),
+        },
         Request::Reserve { worker, incarnation, after, max, .. } => {
             let max = usize::try_from(*max).unwrap_or(RESERVE_JOBS_MAX);
             let assignments =
@@ -111,6 +116,12 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
         Request::ReadAt { read, .. } => read_at(machine, answer_for(machine, read, pass)),
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
+}
+
+/// Returns a job's record, which includes its body.
+pub(crate) fn job_record(machine: &Machine, id: JobId) -> Result<JobRecord, Refusal> {
+    let record = machine.job_record(id).ok_or_else(|| no_such_job(machine, id))?;
+    if record.job.body.is_some() { Ok(record) } else { Err(no_payload(machine, id)) }
 }
 
 fn list_leases(machine: &Machine, job: Option<JobId>, worker: Option<&WorkerId>) -> Reply {

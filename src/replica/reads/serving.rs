@@ -151,11 +151,13 @@ impl<W> Replica<W> {
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other request reaches here")]
         match request.plain() {
-            Request::GetJob { id } => {
+            read @ (Request::GetJob { id } | Request::GetJobRecord { id }) => {
+                let wants_record = matches!(read, Request::GetJobRecord { .. });
                 let is_short = |job: &Arc<Job>| {
                     job.body.len() <= BODY_HERE_BYTES_MAX
                         && job.body.here().is_some()
                         && job.stored_output_len() == 0
+                        && !(wants_record && job.has_checkpoints())
                 };
                 if !self.machine.job(*id).is_none_or(is_short) {
                     return self.answer_from_image(waiter, request);

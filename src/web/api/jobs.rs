@@ -10,18 +10,17 @@ use serde::{Deserialize, Serialize};
 use crate::clock;
 use crate::format::job_options::JobOptions;
 use crate::format::json::JobShape;
-use crate::format::lease::AttemptLeaseShape;
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::number::Number;
 use crate::format::schema::keep_null;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
-use crate::jobs::job::{NewJob, Status};
+use crate::jobs::job::NewJob;
 use crate::jobs::text_search;
 use crate::jobs::text_search::Text;
 use crate::queue::query::list::Filter;
-use crate::replica::reads::from_image::{no_payload, no_such_job};
+use crate::replica::reads::from_image::{job_record, no_such_job, visible_job};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::web::api::handler::Input;
 use crate::web::api::lossy_text::LossyText;
@@ -120,17 +119,8 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
         wait_for(&call, id, wait).await?;
     }
     Read::new(&call.ctx, consistency, move |machine| {
-        let job = machine.view(id).filter(|job| call.pass.is_for(&job.queue));
-        let job = job.ok_or_else(|| no_such_job(machine, id))?;
-        if job.body.is_none() {
-            return Err(no_payload(machine, id));
-        }
-        let why = (job.status == Status::Running).then(|| machine.explain(id)).flatten();
-        let usage = machine.job(id).map(|job| machine.job_usage(job));
-        Ok(JobShape::whole(&job)
-            .with_usage(usage.as_ref())
-            .with_checkpoints(&machine.job(id).map(|job| job.checkpoints()).unwrap_or_default())
-            .with_lease(why.and_then(|why| AttemptLeaseShape::of(&job, &why))))
+        visible_job(machine, id, Some(&*call.pass))?;
+        Ok(JobShape::of_record(&job_record(machine, id)?))
     })
     .await
 }

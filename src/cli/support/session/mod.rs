@@ -194,7 +194,7 @@ impl Session {
     }
 
     /// Like [`Session::read`], but returns `None` if the node is too old for the request.
-    pub(in crate::cli) fn read_if_supported(
+    pub(crate) fn read_if_supported(
         &self,
         read: Request,
         consistency: Option<Consistency>,

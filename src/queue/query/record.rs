@@ -1,0 +1,20 @@
+//! Builds the record of a job.
+
+use crate::jobs::job::Status;
+use crate::jobs::job::record::{JobRecord, RunningLease};
+use crate::queue::machine::Machine;
+use crate::types::JobId;
+
+impl Machine {
+    /// Like [`Machine::view`], with the job's lease, usage and checkpoints.
+    pub(crate) fn job_record(&self, id: JobId) -> Option<JobRecord> {
+        let job = self.job(id)?;
+        let lease = || RunningLease::described_by(self.lease_reason(job).as_slice());
+        Some(JobRecord {
+            job: self.view_of(job, true),
+            lease: (job.status == Status::Running).then(lease),
+            usage: Some(self.job_usage(job)),
+            checkpoints: job.checkpoints(),
+        })
+    }
+}
