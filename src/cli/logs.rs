@@ -1,6 +1,7 @@
 //! The `logs` subcommand: prints a job's output during and after its run.
 
-use clap::{Arg, ArgAction, ArgMatches, Args};
+pub use crate::compat::cli_logs::*;
+use clap::Args;
 use serde::Serialize;
 
 use crate::cli::support::exit::Failure;
@@ -30,12 +31,20 @@ retry has the output of its failed attempt. If raftq logs falls behind, it repor
 many bytes it missed. With -f, the exit code is 8 if the job failed or was cancelled. With --full, it \
 is 1 if a part of the output is no longer stored.";
 
-const FULL: &str = "full";
-
 /// Options of `logs`.
 #[derive(Clone, Debug, Args)]
-// `--full` is not a field, because existing programs may build this struct with a literal.
-#[command(after_help = EXAMPLES, arg = full_flag())]
+pub(crate) struct LogsOptions {
+    #[command(flatten)]
+    pub(crate) args: LogsArgs,
+
+    /// Print the complete output of the last attempt, which its worker keeps in a file.
+    #[arg(long)]
+    pub(crate) full: bool,
+}
+
+/// The released options of `logs`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = EXAMPLES)]
 pub struct LogsArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
@@ -44,11 +53,6 @@ pub struct LogsArgs {
     /// Follow the output until the job finishes.
     #[arg(short, long)]
     pub follow: bool,
-}
-
-fn full_flag() -> Arg {
-    let help = "Print the complete output of the last attempt, which its worker keeps in a file";
-    Arg::new(FULL).long(FULL).action(ArgAction::SetTrue).help(help)
 }
 
 /// One object of `logs --json`.
@@ -71,22 +75,8 @@ struct PartShape {
 
 /// Runs `logs` until the job finishes or stdout is closed. After the first response, an outage is
 /// an error only if `--timeout` is set.
-pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
-    print(args, false, session, out)
-}
-
-/// Like [`run`], with the flags that are not fields of `args`.
-pub(super) fn run_with(
-    args: &LogsArgs,
-    matches: &ArgMatches,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    let is_full = matches.subcommand_matches("logs").is_some_and(|it| it.get_flag(FULL));
-    print(args, is_full, session, out)
-}
-
-fn print(args: &LogsArgs, is_full: bool, session: &Session, out: &mut Out) -> Outcome {
+pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -> Outcome {
+    let (args, is_full) = (&options.args, options.full);
     let id = job_ids::to_see(&args.id, session)?;
     let reader = session.output(id, args.follow);
     let mut reader = if is_full { reader.full() } else { reader };

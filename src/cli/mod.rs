@@ -8,15 +8,15 @@ pub mod batches;
 pub mod bench;
 #[cfg(feature = "tls")]
 pub mod cert;
-mod checkpoints;
+pub(crate) mod checkpoints;
 pub mod cluster;
 pub mod config;
 pub mod cron;
 pub mod dead;
-mod delays;
-mod dev;
+pub(crate) mod delays;
+pub(crate) mod dev;
 pub mod doctor;
-mod groups;
+pub(crate) mod groups;
 mod help;
 pub mod inputs;
 pub mod jobs;
@@ -39,14 +39,14 @@ pub mod watch;
 pub mod why;
 pub mod worker;
 pub mod workers;
-mod workflows;
+pub(crate) mod workflows;
 
 pub use crate::compat::cli::*;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 
 use crate::cli::backup::BackupArgs;
 use crate::cli::backup::recover::{RecoverArgs, run as recover};
@@ -56,7 +56,7 @@ use crate::cli::bench::args::BenchArgs;
 use crate::cli::cert::CertArgs;
 use crate::cli::checkpoints::{CursorArgs, StepArgs};
 use crate::cli::cluster::ClusterArgs;
-use crate::cli::cron::CronArgs;
+use crate::cli::cron::CronOptions;
 use crate::cli::dead::DeadArgs;
 use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
 use crate::cli::dev::DevArgs;
@@ -64,15 +64,14 @@ use crate::cli::doctor::DoctorArgs;
 use crate::cli::inputs::InputsArgs;
 use crate::cli::jobs::{CancelArgs, GetArgs, ListArgs, WaitArgs};
 use crate::cli::log::LogArgs;
-use crate::cli::logs::LogsArgs;
+use crate::cli::logs::LogsOptions;
 use crate::cli::node::NodeArgs;
-use crate::cli::progress_and_result::{ProgressArgs, ResultArgs};
-use crate::cli::queues::QueueArgs;
+use crate::cli::progress_and_result::{ProgressArgs, ResultOptions};
+use crate::cli::queues::QueueOptions;
 use crate::cli::service::ServiceVerb;
 use crate::cli::show::ShowArgs;
 use crate::cli::sim::SimArgs;
-use crate::cli::submit::SubmitArgs;
-use crate::cli::submit::placement::Placement;
+use crate::cli::submit::placement::SubmitOptions;
 use crate::cli::support::addresses::Target;
 use crate::cli::support::exit::{Exit, Failure};
 use crate::cli::support::output::Out;
@@ -81,7 +80,7 @@ use crate::cli::token::{AuthArgs, TokenArgs};
 use crate::cli::top::TopArgs;
 use crate::cli::watch::WatchArgs;
 use crate::cli::why::WhyArgs;
-use crate::cli::worker::WorkerArgs;
+use crate::cli::worker::WorkerOptions;
 use crate::cli::workers::WorkersArgs;
 use crate::cli::workflows::WorkflowArgs;
 use crate::format::job_references::Named;
@@ -98,12 +97,12 @@ use crate::worker::user::User;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "raftq", version = help::VERSION.as_str(), after_help = help::EXAMPLES)]
 #[command(arg_required_else_help = true, propagate_version = false, subcommand_required = true)]
-pub struct Cli {
+pub(crate) struct CommandLine {
     #[command(flatten)]
-    pub global: GlobalArgs,
+    global: GlobalArgs,
 
     #[command(subcommand)]
-    pub verb: Verb,
+    verb: MainCommand,
 }
 
 /// Options that every subcommand accepts, before or after its name.
@@ -161,9 +160,9 @@ pub struct GuardArgs {
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "a process has only one")]
-pub enum Verb {
+enum MainCommand {
     /// Submit one or more jobs.
-    Submit(SubmitArgs),
+    Submit(SubmitOptions),
     /// Show a job's status and output.
     Get(GetArgs),
     /// List jobs, oldest first.
@@ -175,9 +174,9 @@ pub enum Verb {
     /// Skip the remaining delay or backoff of pending jobs.
     RunNow(RunNowArgs),
     /// Print or follow a job's output.
-    Logs(LogsArgs),
+    Logs(LogsOptions),
     /// Print a completed job's stdout, byte for byte.
-    Result(ResultArgs),
+    Result(ResultOptions),
     /// Print the results of a job's prerequisites or batch.
     Inputs(InputsArgs),
     /// Show a job's history, attempt by attempt.
@@ -189,13 +188,13 @@ pub enum Verb {
     /// Show, retry or cancel all jobs that are connected to a job.
     Workflow(WorkflowArgs),
     /// List, pause, drain or limit queues.
-    Queue(QueueArgs),
+    Queue(QueueOptions),
     /// Submit jobs on a schedule.
-    Cron(CronArgs),
+    Cron(CronOptions),
     /// Run a callback when all jobs of a batch have finished.
     Batch(BatchArgs),
     /// Run a worker for commands or payload jobs, or drain or pause a worker.
-    Worker(WorkerArgs),
+    Worker(WorkerOptions),
     /// List workers.
     Workers(WorkersArgs),
     /// Run a command inside a job, unless an earlier attempt has finished it.
@@ -260,15 +259,17 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Runs a subcommand, and returns its exit code.
-fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
+fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
     let session = || open_in_job(cli).map_or_else(|| open(cli), Ok);
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
     let outcome = match &cli.verb {
-        Verb::Node(args) => return node::run(args.clone()).map(process_code),
-        Verb::Dev(args) => return dev::run(args, target(cli).ok(), cli.global.timeout, json),
-        Verb::Step(args) => return checkpoints::step(args, &session()?, out),
-        Verb::Guard(args) => {
+        MainCommand::Node(args) => return node::run(args.clone()).map(process_code),
+        MainCommand::Dev(args) => {
+            return dev::run(args, target(cli).ok(), cli.global.timeout, json);
+        }
+        MainCommand::Step(args) => return checkpoints::step(args, &session()?, out),
+        MainCommand::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),
                 certificates: args.certificates.clone().try_into().ok(),
@@ -277,83 +278,74 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
                 defaults: args.defaults.clone(),
             })));
         }
-        Verb::Auth(args) => token::auth(args, &session()?, out),
-        Verb::Backup(args) => backup::run(args, || open(cli), json, out),
-        Verb::Batch(args) => batches::run(args, &session()?, out),
-        Verb::Bench(args) => bench::run(args, || open(cli), json, out),
-        Verb::Cancel(args) => jobs::cancel(args, &session()?, out),
+        MainCommand::Auth(args) => token::auth(args, &session()?, out),
+        MainCommand::Backup(args) => backup::run(args, || open(cli), json, out),
+        MainCommand::Batch(args) => batches::run(args, &session()?, out),
+        MainCommand::Bench(args) => bench::run(args, || open(cli), json, out),
+        MainCommand::Cancel(args) => jobs::cancel(args, &session()?, out),
         #[cfg(feature = "tls")]
-        Verb::Cert(args) => cert::run(args, out),
-        Verb::Cluster(args) => cluster::run(args, &session()?, out),
-        Verb::Cron(args) => {
-            cron::run_with(args, cron::import::on_failure(matches), &session()?, out)
+        MainCommand::Cert(args) => cert::run(args, out),
+        MainCommand::Cluster(args) => cluster::run(args, &session()?, out),
+        MainCommand::Cron(args) => cron::execute(&args.verb, &session()?, out),
+        MainCommand::Cursor(args) => checkpoints::cursor(args, &session()?, out),
+        MainCommand::Dead(args) => dead::run(args, &session()?, out),
+        MainCommand::Doctor(args) => doctor::run(args, json, out),
+        MainCommand::Get(args) => jobs::get(args, &session()?, out),
+        MainCommand::Inputs(args) => inputs::run(args, &session()?, out),
+        MainCommand::List(args) if args.watch => list_watch::run(args, &session()?, out),
+        MainCommand::List(args) => jobs::list(args, &session()?, out),
+        MainCommand::Log(args) => log::run(args, &session()?, out),
+        MainCommand::Logs(args) => logs::execute(args, &session()?, out),
+        MainCommand::Progress(args) => progress_and_result::progress(args, &session()?),
+        MainCommand::Queue(args) => queues::execute(&args.verb, &session()?, out),
+        MainCommand::Recover(args) => recover(args, json, out),
+        MainCommand::Result(args) => progress_and_result::execute_result(args, &session()?, out),
+        MainCommand::RetryAfter(args) => delays::retry_after(args, &session()?),
+        MainCommand::RunNow(args) => delays::run_now(args, &session()?, out),
+        MainCommand::Service(verb) => {
+            service::run(verb, CommandLine::command(), || target(cli), cli.global.timeout, json)
         }
-        Verb::Cursor(args) => checkpoints::cursor(args, &session()?, out),
-        Verb::Dead(args) => dead::run(args, &session()?, out),
-        Verb::Doctor(args) => doctor::run(args, json, out),
-        Verb::Get(args) => jobs::get(args, &session()?, out),
-        Verb::Inputs(args) => inputs::run(args, &session()?, out),
-        Verb::List(args) if args.watch => list_watch::run(args, &session()?, out),
-        Verb::List(args) => jobs::list(args, &session()?, out),
-        Verb::Log(args) => log::run(args, &session()?, out),
-        Verb::Logs(args) => logs::run_with(args, matches, &session()?, out),
-        Verb::Progress(args) => progress_and_result::progress(args, &session()?),
-        Verb::Queue(args) => {
-            queues::run_with(args, queues::purge_flags(matches)?, &session()?, out)
-        }
-        Verb::Recover(args) => recover(args, json, out),
-        Verb::Result(args) => {
-            let partial = progress_and_result::wants_partial(matches);
-            progress_and_result::result_with(args, partial, &session()?, out)
-        }
-        Verb::RetryAfter(args) => delays::retry_after(args, &session()?),
-        Verb::RunNow(args) => delays::run_now(args, &session()?, out),
-        Verb::Service(verb) => {
-            service::run(verb, Cli::command(), || target(cli), cli.global.timeout, json)
-        }
-        Verb::Show(args) => show::run(args, &session()?, out),
-        Verb::Sim(args) => sim::run(args, json, out),
-        Verb::Submit(args) => {
-            let matches = matches.subcommand_matches("submit").expect("this is submit");
-            let mut args = args.clone();
-            let placement = Placement::take(matches, &mut args);
-            placement.require_csv(&args)?;
+        MainCommand::Show(args) => show::run(args, &session()?, out),
+        MainCommand::Sim(args) => sim::run(args, json, out),
+        MainCommand::Submit(SubmitOptions { args, placement }) => {
+            placement.require_csv(args)?;
             match args.source() {
-                Some(file) => submit::batch::run_placed(file, &args, &placement, &session()?, out),
-                None => submit::run(&args, &session()?, out),
+                Some(file) => submit::batch::run_placed(file, args, placement, &session()?, out),
+                None => submit::run(args, &session()?, out),
             }
         }
-        Verb::Token(args) => token::run(args, &session()?, out),
-        Verb::Top(args) => top::run(args, &session()?, out),
-        Verb::Wait(args) => jobs::wait(args, &session()?, out),
-        Verb::Watch(args) => watch::run(args, &session()?, out),
-        Verb::Why(args) => why::run(args, &session()?, out),
-        Verb::Worker(args) => worker::run_with(args, matches, &session()?, out),
-        Verb::Workers(args) => workers::run(args, &session()?, out),
-        Verb::Workflow(args) => workflows::run(args, &session()?, out),
+        MainCommand::Token(args) => token::run(args, &session()?, out),
+        MainCommand::Top(args) => top::run(args, &session()?, out),
+        MainCommand::Wait(args) => jobs::wait(args, &session()?, out),
+        MainCommand::Watch(args) => watch::run(args, &session()?, out),
+        MainCommand::Why(args) => why::run(args, &session()?, out),
+        MainCommand::Worker(args) => worker::execute(args, &session()?, out),
+        MainCommand::Workers(args) => workers::run(args, &session()?, out),
+        MainCommand::Workflow(args) => workflows::run(args, &session()?, out),
     };
     outcome.map(Exit::code)
 }
 
 /// Creates a session. It connects at its first request.
-fn open(cli: &Cli) -> Result<Session, Failure> {
+fn open(cli: &CommandLine) -> Result<Session, Failure> {
     Session::open(target(cli)?, cli.global.timeout, cli.global.json)
 }
 
 /// Opens a session with the job token if this process is inside a job and the token allows the
 /// subcommand. Other credentials take precedence if they reveal more job details.
-fn open_in_job(cli: &Cli) -> Option<Session> {
+fn open_in_job(cli: &CommandLine) -> Option<Session> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows nothing else")]
     let (named, shows_details) = match &cli.verb {
-        Verb::Progress(_) | Verb::RetryAfter(_) | Verb::Step(_) | Verb::Cursor(_) => {
-            (&[][..], false)
-        }
-        Verb::Inputs(args) if args.is_for_own_job() => (&[][..], false),
-        Verb::Result(args) => (std::slice::from_ref(&args.id), false),
-        Verb::Wait(args) => (&args.ids[..], false),
-        Verb::Get(args) => (std::slice::from_ref(&args.id), true),
-        Verb::Logs(args) => (std::slice::from_ref(&args.id), true),
-        Verb::Show(args) => (std::slice::from_ref(&args.id), true),
+        MainCommand::Progress(_)
+        | MainCommand::RetryAfter(_)
+        | MainCommand::Step(_)
+        | MainCommand::Cursor(_) => (&[][..], false),
+        MainCommand::Inputs(args) if args.is_for_own_job() => (&[][..], false),
+        MainCommand::Result(options) => (std::slice::from_ref(&options.args.id), false),
+        MainCommand::Wait(args) => (&args.ids[..], false),
+        MainCommand::Get(args) => (std::slice::from_ref(&args.id), true),
+        MainCommand::Logs(options) => (std::slice::from_ref(&options.args.id), true),
+        MainCommand::Show(args) => (std::slice::from_ref(&args.id), true),
         _ => return None,
     };
     let ids = named.iter().map(Named::whole).collect::<Result<Vec<_>, _>>().ok()?.concat();
@@ -362,6 +354,6 @@ fn open_in_job(cli: &Cli) -> Option<Session> {
     (!has_other).then_some(session)
 }
 
-fn target(cli: &Cli) -> Result<Target, Failure> {
+fn target(cli: &CommandLine) -> Result<Target, Failure> {
     Target::from_env(cli.global.addrs.as_ref())
 }

@@ -1,6 +1,7 @@
 //! The `progress` and `result` subcommands.
 
-use clap::{Arg, ArgAction, ArgMatches, Args};
+pub use crate::compat::cli_result::*;
+use clap::Args;
 
 use crate::cli::submit::print_result;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
@@ -33,30 +34,28 @@ pub struct ProgressArgs {
 
 /// Options of `result`.
 #[derive(Clone, Debug, Args)]
+pub(crate) struct ResultOptions {
+    #[command(flatten)]
+    pub(crate) args: ResultArgs,
+
+    /// Print a result even if it was truncated, with a warning on stderr.
+    #[arg(long)]
+    pub(crate) partial: bool,
+}
+
+/// The released options of `result`.
+#[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Prints the result's bytes unchanged; for a command, that is its stdout. A job \
         keeps 16 KiB of output, or up to 1 MiB with submit --keep-output. If the result was \
         truncated, nothing is printed and the exit code is 1, unless --partial is given.\n\n\
         Exit codes: 0 if the job completed, 8 if it failed or was cancelled, 6 if it has not \
-        finished (use raftq wait ID), 3 if it does not exist.",
-    // This flag is not a field, because existing programs may build this struct with a literal.
-    arg = Arg::new(PARTIAL)
-        .long(PARTIAL)
-        .action(ArgAction::SetTrue)
-        .help("Print a result even if it was truncated, with a warning on stderr")
+        finished (use raftq wait ID), 3 if it does not exist."
 )]
 pub struct ResultArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
     pub id: Named,
-}
-
-/// The flag of `result` that accepts a truncated result.
-const PARTIAL: &str = "partial";
-
-/// Returns whether a command line is `result --partial`.
-pub(super) fn wants_partial(matches: &ArgMatches) -> bool {
-    matches.subcommand().is_some_and(|(name, result)| name == "result" && result.get_flag(PARTIAL))
 }
 
 pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
@@ -70,20 +69,10 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
     Ok(Exit::Ok)
 }
 
-pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {
-    result_with(args, false, session, out)
-}
-
-/// Runs `result`, with or without `--partial`.
-pub(super) fn result_with(
-    args: &ResultArgs,
-    partial: bool,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    let job = session.get(job_ids::to_see(&args.id, session)?)?;
+pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
+    let job = session.get(job_ids::to_see(&options.args.id, session)?)?;
     match job.status {
-        Status::Completed if job.is_stdout_cut() && !partial => {
+        Status::Completed if job.is_stdout_cut() && !options.partial => {
             let hint = format!(
                 "To print the part that was kept: {} result --partial {}",
                 session.program(),

@@ -4,7 +4,7 @@ pub use crate::compat::cli_queues::*;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
+use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::cluster::limits;
@@ -40,15 +40,15 @@ use crate::wire::message::{QueueChanged, QueueView};
         raftq queue retain mail --count 1000 --age 7d    limit the finished jobs kept\n\n\
         A rule applies until it is removed, even if the queue has no jobs yet. Changes are \
         idempotent: after exit code 6 (outcome unknown), repeat the command.")]
-pub struct QueueArgs {
+pub(crate) struct QueueOptions {
     /// What to do.
     #[command(subcommand)]
-    pub verb: QueueVerb,
+    pub(crate) verb: QueueCommand,
 }
 
 /// The subcommands of `queue`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum QueueVerb {
+pub(crate) enum QueueCommand {
     /// List the queues that have jobs or rules.
     List(QueueListArgs),
     /// List a queue's busiest groups.
@@ -64,7 +64,7 @@ pub enum QueueVerb {
     /// Limit the rate at which a queue's jobs start.
     Rate(RateArgs),
     /// Limit how many finished jobs a queue keeps, and for how long.
-    Retain(RetainArgs),
+    Retain(RetainOptions),
 }
 
 /// Options of `queue list`.
@@ -141,13 +141,27 @@ pub struct RateArgs {
 
 /// Options of `queue retain`.
 #[derive(Clone, Debug, Args)]
+pub(crate) struct RetainOptions {
+    #[command(flatten)]
+    args: RetainArgs,
+
+    #[command(flatten)]
+    purge: PurgeFlags,
+}
+
+impl From<RetainArgs> for RetainOptions {
+    fn from(args: RetainArgs) -> Self {
+        Self { args, purge: PurgeFlags::default() }
+    }
+}
+
+/// The released options of `queue retain`.
+#[derive(Clone, Debug, Args)]
 #[command(
     after_help = "The cluster's limits (raftq cluster limits) always apply, so a rule can only \
         reduce what a queue keeps. A job is kept for at least 5 s, so that a waiting client can \
         still read its result. A new rule replaces the previous rule. The command says how many \
-        jobs the rule purges, and asks first on a terminal.",
-    // These flags are not fields, because existing programs may build this struct with a literal.
-    args = PurgeFlags::augment_args(clap::Command::new("retain")).get_arguments().cloned()
+        jobs the rule purges, and asks first on a terminal."
 )]
 #[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
 pub struct RetainArgs {
@@ -193,49 +207,29 @@ impl RetainArgs {
     }
 }
 
-impl QueueArgs {
+impl QueueCommand {
     /// Returns whether the subcommand is read-only.
-    #[must_use]
-    pub fn is_shown(&self) -> bool {
-        matches!(self.verb, QueueVerb::List(_) | QueueVerb::Groups(_))
+    pub(crate) fn is_shown(&self) -> bool {
+        matches!(self, Self::List(_) | Self::Groups(_))
     }
 }
 
-/// Returns the flags of `queue retain`, or the defaults for any other command line.
-pub(super) fn purge_flags(matches: &ArgMatches) -> Result<PurgeFlags, Failure> {
-    match matches.subcommand().map(|(name, queue)| (name, queue.subcommand())) {
-        Some(("queue", Some(("retain", retain)))) => {
-            PurgeFlags::from_arg_matches(retain).map_err(|it| Failure::usage(it.to_string()))
-        }
-        Some(_) | None => Ok(PurgeFlags::default()),
-    }
-}
-
-pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
-    run_with(args, PurgeFlags::default(), session, out)
-}
-
-pub(super) fn run_with(
-    args: &QueueArgs,
-    flags: PurgeFlags,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    match &args.verb {
-        QueueVerb::List(args) => list(args, session, out),
-        QueueVerb::Groups(args) => groups::list(args, session, out),
-        QueueVerb::Pause(args) => change(&args.queue, QueueChange::Pause, session, out),
-        QueueVerb::Resume(args) => change(&args.queue, QueueChange::Resume, session, out),
-        QueueVerb::Limit(args) if args.per_group => {
+pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> Outcome {
+    match verb {
+        QueueCommand::List(args) => list(args, session, out),
+        QueueCommand::Groups(args) => groups::list(args, session, out),
+        QueueCommand::Pause(args) => change(&args.queue, QueueChange::Pause, session, out),
+        QueueCommand::Resume(args) => change(&args.queue, QueueChange::Resume, session, out),
+        QueueCommand::Limit(args) if args.per_group => {
             groups::change(&args.queue, args.limit, args.ordered, session, out)
         }
-        QueueVerb::Rate(args) if args.per_group => {
+        QueueCommand::Rate(args) if args.per_group => {
             groups::change(&args.queue, args.rate, false, session, out)
         }
-        QueueVerb::Limit(args) => change(&args.queue, args.limit, session, out),
-        QueueVerb::Rate(args) => change(&args.queue, args.rate, session, out),
-        QueueVerb::Retain(args) => retain(args, flags, session, out),
-        QueueVerb::Drain(args) => drain(args, session, out),
+        QueueCommand::Limit(args) => change(&args.queue, args.limit, session, out),
+        QueueCommand::Rate(args) => change(&args.queue, args.rate, session, out),
+        QueueCommand::Retain(options) => retain(&options.args, options.purge, session, out),
+        QueueCommand::Drain(args) => drain(args, session, out),
     }
 }
 

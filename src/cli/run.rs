@@ -6,15 +6,14 @@ use std::process::ExitCode;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use clap::error::{ContextKind, ErrorKind};
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::cli::config::flags;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
-use crate::cli::submit::placement::Placement;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
-use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help};
+use crate::cli::{CommandLine, GROUPS, MainCommand, backup, dispatch, help};
 use crate::jobs::terminal::printable;
 use crate::worker::guard::reset_inherited_signals;
 
@@ -25,7 +24,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(code) = container_init::run_if_first(&args) {
         return code;
     }
-    let args = flags::expand(args, Cli::command);
+    let args = flags::expand(args, CommandLine::command);
     #[cfg(feature = "tls")]
     let args = args.and_then(join::expand);
     let args = match args {
@@ -35,13 +34,13 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(failure.exit.code());
         }
     };
-    let (cli, matches) = match parse(args) {
+    let cli = match parse(args) {
         Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(report_parse_error(&error).code()),
     };
     start_logging(log_level(&cli.verb));
     limit_executor(&cli.verb);
-    let code = match dispatch(&cli, &matches) {
+    let code = match dispatch(&cli) {
         Ok(code) => code,
         // In `raftq list | head -1`, the reader has closed the pipe on purpose.
         Err(failure) if failure.is_unread && is_shown(&cli.verb) => Exit::Ok.code(),
@@ -55,57 +54,59 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Only subcommands that run for a long time write a log.
 #[expect(clippy::wildcard_enum_match_arm, reason = "a subcommand is silent by default")]
-fn log_level(verb: &Verb) -> &'static str {
+fn log_level(verb: &MainCommand) -> &'static str {
     match verb {
-        Verb::Node(_) => "info",
-        Verb::Guard(_) | Verb::Bench(_) | Verb::Dev(_) => "warn",
-        Verb::Worker(args) if args.verb.is_none() => "warn",
+        MainCommand::Node(_) => "info",
+        MainCommand::Guard(_) | MainCommand::Bench(_) | MainCommand::Dev(_) => "warn",
+        MainCommand::Worker(options) if options.runs_worker() => "warn",
         _ => "off",
     }
 }
 
 /// Gives a client subcommand one socket thread. By default, it would start one thread per core.
-fn limit_executor(verb: &Verb) {
+fn limit_executor(verb: &MainCommand) {
     if !matches!(
         verb,
-        Verb::Node(_) | Verb::Worker(_) | Verb::Guard(_) | Verb::Bench(_) | Verb::Sim(_)
+        MainCommand::Node(_)
+            | MainCommand::Worker(_)
+            | MainCommand::Guard(_)
+            | MainCommand::Bench(_)
+            | MainCommand::Sim(_)
     ) {
         init_with_config(GlobalExecutorConfig::default().with_min_threads(1));
     }
 }
 
-/// Parses a command line. The matches have the flags that are not fields of [`Cli`].
-fn parse(args: Vec<OsString>) -> Result<(Cli, ArgMatches), clap::Error> {
-    let command = Cli::command().mut_subcommand("submit", Placement::allow);
-    let matches = help::grouped(command, &GROUPS).try_get_matches_from(args)?;
-    let cli = Cli::from_arg_matches(&matches);
-    Ok((cli.map_err(|error| error.format(&mut Cli::command()))?, matches))
+fn parse(args: Vec<OsString>) -> Result<CommandLine, clap::Error> {
+    let matches = help::grouped(CommandLine::command(), &GROUPS).try_get_matches_from(args)?;
+    CommandLine::from_arg_matches(&matches)
+        .map_err(|error| error.format(&mut CommandLine::command()))
 }
 
 /// Returns whether a subcommand only displays data. Losing such output is harmless.
 #[expect(clippy::wildcard_enum_match_arm, reason = "by default, lost output is an error")]
-fn is_shown(verb: &Verb) -> bool {
+fn is_shown(verb: &MainCommand) -> bool {
     match verb {
-        Verb::Get(_)
-        | Verb::List(_)
-        | Verb::Show(_)
-        | Verb::Logs(_)
-        | Verb::Watch(_)
-        | Verb::Top(_)
-        | Verb::Workers(_)
-        | Verb::Log(_)
-        | Verb::Why(_)
-        | Verb::Doctor(_) => true,
-        Verb::Cluster(args) => args.is_shown(),
-        Verb::Dead(args) => args.is_shown(),
-        Verb::Queue(args) => args.is_shown(),
-        Verb::Worker(args) => args.is_shown(),
-        Verb::Cron(args) => args.is_shown(),
-        Verb::Batch(args) => args.is_shown(),
-        Verb::Token(args) => args.is_shown(),
-        Verb::Auth(args) => args.verb.is_none(),
-        Verb::Backup(args) => matches!(args.verb, backup::BackupVerb::Inspect { .. }),
-        Verb::Recover(args) => args.dry_run,
+        MainCommand::Get(_)
+        | MainCommand::List(_)
+        | MainCommand::Show(_)
+        | MainCommand::Logs(_)
+        | MainCommand::Watch(_)
+        | MainCommand::Top(_)
+        | MainCommand::Workers(_)
+        | MainCommand::Log(_)
+        | MainCommand::Why(_)
+        | MainCommand::Doctor(_) => true,
+        MainCommand::Cluster(args) => args.is_shown(),
+        MainCommand::Dead(args) => args.is_shown(),
+        MainCommand::Queue(options) => options.verb.is_shown(),
+        MainCommand::Worker(options) => options.args.is_shown(),
+        MainCommand::Cron(options) => options.verb.is_shown(),
+        MainCommand::Batch(args) => args.is_shown(),
+        MainCommand::Token(args) => args.is_shown(),
+        MainCommand::Auth(args) => args.verb.is_none(),
+        MainCommand::Backup(args) => matches!(args.verb, backup::BackupVerb::Inspect { .. }),
+        MainCommand::Recover(args) => args.dry_run,
         _ => false,
     }
 }

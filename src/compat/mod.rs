@@ -6,6 +6,8 @@
 //! the module that it names: `net_text` by `net::text`, and `root` by the crate root. New code must
 //! not use these paths. `tests/released/paths.rs` checks that they compile.
 
+#[cfg(feature = "server")]
+mod arguments;
 pub(crate) mod assignment;
 #[cfg(feature = "server")]
 mod inline_runner;
@@ -35,6 +37,7 @@ pub(crate) mod bench {
 
 #[cfg(feature = "server")]
 pub(crate) mod cli {
+    pub use crate::compat::arguments::{Cli, Verb};
     pub mod args {
         pub use crate::cli::{Cli, GlobalArgs, GuardArgs, Verb};
     }
@@ -338,12 +341,29 @@ pub(crate) mod cli_bench {
 
 #[cfg(feature = "server")]
 pub(crate) mod cli_cron {
+    pub use crate::compat::arguments::subcommands::cron::{CronArgs, CronVerb, run};
     pub use crate::format::schedule::spec;
 }
 
 #[cfg(feature = "server")]
+pub(crate) mod cli_cron_import {
+    pub use crate::compat::arguments::subcommands::cron::ApplyArgs;
+}
+
+#[cfg(feature = "server")]
+pub(crate) mod cli_logs {
+    pub use crate::compat::arguments::subcommands::logs as run;
+}
+
+#[cfg(feature = "server")]
 pub(crate) mod cli_queues {
+    pub use crate::compat::arguments::subcommands::queues::{QueueArgs, QueueVerb, run};
     pub use crate::format::queue_rules::{limit, rate};
+}
+
+#[cfg(feature = "server")]
+pub(crate) mod cli_result {
+    pub use crate::compat::arguments::subcommands::result;
 }
 
 #[cfg(feature = "server")]
@@ -361,6 +381,11 @@ pub(crate) mod cli_submit {
 #[cfg(feature = "server")]
 pub(crate) mod cli_why {
     pub use crate::format::why::lines;
+}
+
+#[cfg(feature = "server")]
+pub(crate) mod cli_worker {
+    pub use crate::compat::arguments::subcommands::worker as run;
 }
 
 #[cfg(feature = "server")]

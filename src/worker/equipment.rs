@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use clap::{Arg, Args, Command};
+use clap::Args;
 
 use crate::format::{resources, values};
 use crate::jobs::resources::Resources;
@@ -50,11 +50,6 @@ fn keep_bytes(text: &str) -> Result<u64, String> {
 }
 
 impl EquipmentArgs {
-    /// Returns the flags, for a subcommand that cannot have them as fields.
-    pub(crate) fn args() -> Vec<Arg> {
-        Self::augment_args(Command::new("worker")).get_arguments().cloned().collect()
-    }
-
     /// Returns an error message if the options are invalid for a worker with this many slots.
     pub(crate) fn fault(&self, slots: u32) -> Option<String> {
         if slots == 0 && !self.resources.is_empty() {

@@ -16,7 +16,7 @@ use crate::cli::config::flags::{in_force, insert, parse_leniently, with_tickets}
 use crate::cli::node::{self, NodeArgs};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::{Column, Out, Table};
-use crate::cli::worker::{self, WorkerArgs};
+use crate::cli::worker::{self, WorkerOptions};
 use crate::net::tls::{CERTIFICATE, Tls, node_in_dir};
 use crate::transport::plaintext::OrPlain;
 use crate::types::NodeId;
@@ -155,8 +155,8 @@ fn in_short(error: clap::Error) -> String {
 /// Performs the checks that clap cannot express.
 fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
     if name == "worker" {
-        let args = WorkerArgs::from_arg_matches(found).map_err(in_short)?;
-        return worker::check_with(&args, found).map_err(|failure| failure.message);
+        let args = WorkerOptions::from_arg_matches(found).map_err(in_short)?;
+        return worker::check(&args).map_err(|failure| failure.message);
     }
     let args = NodeArgs::from_arg_matches(found).map_err(in_short)?;
     node::check_access(&args)?;

@@ -1,13 +1,14 @@
 //! The `cron import` and `cron apply` subcommands.
 
+pub use crate::compat::cli_cron_import::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clap::Args;
 use clap::builder::BoolishValueParser;
-use clap::{Arg, ArgMatches, Args};
 use serde::Serialize;
 
 use crate::cli::cron::matching;
@@ -55,15 +56,18 @@ Examples:
 
 /// Options of `cron import` and `cron apply`.
 #[derive(Clone, Debug, Args)]
-#[command(
-    after_help = HELP,
-    // This flag is not a field, because existing programs may build this struct with a literal.
-    arg = Arg::new(ON_FAILURE)
-        .long(ON_FAILURE)
-        .value_name("SHELL_COMMAND")
-        .value_parser(failure_command)
-        .help("Run this command when a cron fails or stalls, unless its `# options:` name another")
-)]
+pub(crate) struct ImportOptions {
+    #[command(flatten)]
+    pub(crate) args: FileArgs,
+
+    /// Run this command when a cron fails or stalls, unless its `# options:` name another.
+    #[arg(long, value_name = "SHELL_COMMAND", value_parser = failure_command)]
+    pub(crate) on_failure: Option<String>,
+}
+
+/// The released options of `cron import` and `cron apply`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = HELP)]
 pub struct FileArgs {
     /// The crontab file, or - for stdin.
     #[arg(value_name = "FILE|-")]
@@ -103,42 +107,29 @@ pub struct FileArgs {
     pub tags: Vec<Tag>,
 }
 
-const ON_FAILURE: &str = "on-failure";
-
 fn failure_command(text: &str) -> Result<String, String> {
     on_failure_fault(text).map_or_else(|| Ok(text.into()), Err)
 }
 
-/// Returns `--on-failure`, if a command line is `cron import` or `cron apply`.
-pub(in crate::cli) fn on_failure(matches: &ArgMatches) -> Option<&str> {
-    let ("cron", cron) = matches.subcommand()? else { return None };
-    let ("import" | "apply", file) = cron.subcommand()? else { return None };
-    file.get_one::<String>(ON_FAILURE).map(String::as_str)
-}
-
 /// Options of `cron apply`.
 #[derive(Clone, Debug, Args)]
-pub struct ApplyArgs {
+pub(crate) struct ApplyOptions {
     /// The crontab file and its parsing options.
     #[command(flatten)]
-    pub read: FileArgs,
+    pub(crate) read: ImportOptions,
 
     /// Also change and remove crons that were created by `cron add` or from other files.
     #[arg(long)]
-    pub all: bool,
+    pub(crate) all: bool,
 
     /// Apply the file even if it looks truncated, or would remove or overwrite all of its crons.
     #[arg(long)]
-    pub force: bool,
+    pub(crate) force: bool,
 }
 
 /// Runs `cron import`, which never changes or removes a cron.
-pub(super) fn import(
-    args: &FileArgs,
-    on_failure: Option<&str>,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
+pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) -> Outcome {
+    let (args, on_failure) = (&options.args, options.on_failure.as_deref());
     let plan = Plan::new(&read(&args.file)?, args, on_failure, Scope::Nothing, session)?;
     plan.carry_out(session, out)?;
     if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
@@ -162,15 +153,11 @@ pub(super) fn import(
     }
 }
 
-pub(in crate::cli) fn apply(
-    args: &ApplyArgs,
-    on_failure: Option<&str>,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    let text = read(&args.read.file)?;
+pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Outcome {
+    let (file, on_failure) = (&args.read.args, args.read.on_failure.as_deref());
+    let text = read(&file.file)?;
     let scope = if args.all { Scope::All } else { Scope::Own };
-    let mut plan = Plan::new(&text, &args.read, on_failure, scope, session)?;
+    let mut plan = Plan::new(&text, file, on_failure, scope, session)?;
     stop_at_refusals(plan.refused(), session, out)?;
     let (gone, others) = (plan.without_line(true), plan.without_line(false));
     let lost = [gone.as_slice(), &plan.rewritten].concat();
@@ -283,7 +270,7 @@ fn parse(
     let lines = lines.map(|(Line { number, read, mut notes }, comment)| {
         if on_failure.is_some() && matches!(&read, Ok(Item::Variable(name)) if name == "MAILTO") {
             // Do not recommend a flag that is already given.
-            notes.retain(|note| !note.contains(ON_FAILURE));
+            notes.retain(|note| !note.contains("on-failure"));
         }
         let parsed = read.and_then(|item| match item {
             Item::Variable(name) => Ok(Parsed::Variable(name)),

@@ -10,7 +10,7 @@ pub use crate::compat::cli_cron::*;
 use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
 
-use crate::cli::cron::import::{ApplyArgs, FileArgs};
+use crate::cli::cron::import::{ApplyOptions, ImportOptions};
 use crate::cli::submit;
 use crate::cli::submit::local_options::resolve;
 use crate::cli::support::deadline::Deadline;
@@ -66,21 +66,21 @@ the command. A different cron with the same name is rejected without --replace."
 /// Options of `cron`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct CronArgs {
+pub(crate) struct CronOptions {
     /// What to do.
     #[command(subcommand)]
-    pub verb: CronVerb,
+    pub(crate) verb: CronCommand,
 }
 
 /// The subcommands of `cron`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum CronVerb {
+pub(crate) enum CronCommand {
     /// Submit a job on a schedule.
     Add(Box<AddArgs>),
     /// Add the lines of a crontab, and report the result of each.
-    Import(FileArgs),
+    Import(ImportOptions),
     /// Add, change and remove crons to match a crontab.
-    Apply(ApplyArgs),
+    Apply(ApplyOptions),
     /// List the crons.
     List,
     /// Show the details of a cron.
@@ -173,35 +173,24 @@ pub struct TriggerArgs {
     pub id: Option<JobId>,
 }
 
-impl CronArgs {
+impl CronCommand {
     /// Returns whether the subcommand is read-only.
-    #[must_use]
-    pub fn is_shown(&self) -> bool {
-        matches!(self.verb, CronVerb::List | CronVerb::Show(_))
+    pub(crate) fn is_shown(&self) -> bool {
+        matches!(self, Self::List | Self::Show(_))
     }
 }
 
-pub fn run(args: &CronArgs, session: &Session, out: &mut Out) -> Outcome {
-    run_with(args, None, session, out)
-}
-
-/// Runs `cron`. `on_failure` is the flag of `import` and `apply`.
-pub(super) fn run_with(
-    args: &CronArgs,
-    on_failure: Option<&str>,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    match &args.verb {
-        CronVerb::Add(args) => add(args, session, out),
-        CronVerb::Import(args) => import::import(args, on_failure, session, out),
-        CronVerb::Apply(args) => import::apply(args, on_failure, session, out),
-        CronVerb::List => list(session, out),
-        CronVerb::Show(args) => show(&args.name, session, out),
-        CronVerb::Pause(args) => change(&args.name, CronChange::Pause, session, out),
-        CronVerb::Resume(args) => change(&args.name, CronChange::Resume, session, out),
-        CronVerb::Remove(args) => change(&args.name, CronChange::Remove, session, out),
-        CronVerb::Trigger(args) => {
+pub(crate) fn execute(verb: &CronCommand, session: &Session, out: &mut Out) -> Outcome {
+    match verb {
+        CronCommand::Add(args) => add(args, session, out),
+        CronCommand::Import(args) => import::import(args, session, out),
+        CronCommand::Apply(args) => import::apply(args, session, out),
+        CronCommand::List => list(session, out),
+        CronCommand::Show(args) => show(&args.name, session, out),
+        CronCommand::Pause(args) => change(&args.name, CronChange::Pause, session, out),
+        CronCommand::Resume(args) => change(&args.name, CronChange::Resume, session, out),
+        CronCommand::Remove(args) => change(&args.name, CronChange::Remove, session, out),
+        CronCommand::Trigger(args) => {
             let id = args.id.unwrap_or_else(Session::new_id);
             change(&args.name, CronChange::Trigger(id), session, out)
         }

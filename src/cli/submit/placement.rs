@@ -6,7 +6,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use clap::{ArgMatches, Command};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::submit::SubmitArgs;
 use crate::cli::submit::word::Word;
@@ -15,6 +15,35 @@ use crate::format::job_options::JobOptions;
 use crate::format::resources::NeedList;
 use crate::jobs::resources::Needs;
 use crate::types::{QueueName, Tag};
+
+/// The arguments of `submit`, with the templates taken out of them.
+#[derive(Clone, Debug)]
+pub(in crate::cli) struct SubmitOptions {
+    pub(in crate::cli) args: SubmitArgs,
+    pub(in crate::cli) placement: Placement,
+}
+
+impl Args for SubmitOptions {
+    fn augment_args(command: Command) -> Command {
+        Placement::allow(SubmitArgs::augment_args(command))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Placement::allow(SubmitArgs::augment_args_for_update(command))
+    }
+}
+
+impl FromArgMatches for SubmitOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut args = SubmitArgs::from_arg_matches(matches)?;
+        let placement = Placement::take(matches, &mut args);
+        Ok(Self { args, placement })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
 
 /// All values of each flag that has a placeholder in any value.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +75,7 @@ where
 
 impl Placement {
     /// Lets the flags of `submit` accept placeholders.
-    pub(in crate::cli) fn allow(submit: Command) -> Command {
+    fn allow(submit: Command) -> Command {
         submit.mut_args(|arg| match arg.get_id().as_str() {
             "queue" => arg.value_parser(or_template(QueueName::default())),
             "tags" => arg.value_parser(or_template(Tag::new("template").expect("it is a tag"))),
@@ -57,7 +86,7 @@ impl Placement {
     }
 
     /// Takes the templates from the arguments of `submit`, and removes their stand-ins from `args`.
-    pub(in crate::cli) fn take(matches: &ArgMatches, args: &mut SubmitArgs) -> Self {
+    fn take(matches: &ArgMatches, args: &mut SubmitArgs) -> Self {
         let values = |id| {
             let values = matches.get_raw(id).into_iter().flatten();
             let values: Vec<String> = values.map(|it| it.to_string_lossy().into_owned()).collect();

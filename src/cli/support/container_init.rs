@@ -14,7 +14,7 @@ use clap::CommandFactory;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
 use signal_hook::iterator::Signals;
 
-use crate::cli::Cli;
+use crate::cli::CommandLine;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 
 /// The subcommands that run jobs as child processes.
@@ -44,7 +44,7 @@ pub(in crate::cli) fn run_if_first(args: &[OsString]) -> Option<ExitCode> {
 /// Checks only the subcommand. The child process validates the other arguments and expands
 /// `--join`.
 fn runs_commands(args: &[OsString]) -> bool {
-    let matches = Cli::command().ignore_errors(true).try_get_matches_from(args);
+    let matches = CommandLine::command().ignore_errors(true).try_get_matches_from(args);
     matches.is_ok_and(|it| it.subcommand_name().is_some_and(|verb| VERBS.contains(&verb)))
 }
 

@@ -20,7 +20,7 @@ use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, JobTokens, TOKEN_VARIA
 use crate::node::file_limit;
 use crate::types::WorkerId;
 use crate::wire::message::{Reply, Request};
-use crate::worker::equipment::{Equipment, EquipmentArgs};
+use crate::worker::equipment::Equipment;
 use crate::worker::guard::check_run_as;
 use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::guard_link::FromGuard;
@@ -39,6 +39,52 @@ const ENV_TOKEN: &str = "RAFTQ_TOKEN";
 /// Maximum length of the host name in a default name. The rest is for a suffix.
 const HOST_NAME_CHARS_MAX: usize = 50;
 
+/// [`CommandFlags`] as a part of `worker`. Clap's derive cannot tell a typed flag from a variable.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CommandOptions {
+    flags: CommandFlags,
+    /// The first of the flags that is on the command line. A variable such as `RAFTQ_COMMAND_DIR`
+    /// does not count, because it may be meant for a node.
+    typed: Option<String>,
+}
+
+impl CommandOptions {
+    /// Returns the flags, or an error if one of them was typed without `--commands`.
+    pub(super) fn flags(&self) -> Result<&CommandFlags, Failure> {
+        match &self.typed {
+            Some(flag) if !self.flags.commands => Err(Failure::usage(format!(
+                "--{flag} applies only to command jobs: add --commands, or remove --{flag}"
+            ))),
+            Some(_) | None => Ok(&self.flags),
+        }
+    }
+}
+
+impl Args for CommandOptions {
+    fn augment_args(command: Command) -> Command {
+        command.args(CommandFlags::args())
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for CommandOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_typed = |arg: &&Arg| {
+            matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
+        };
+        let typed =
+            CommandFlags::args().iter().find(is_typed).and_then(Arg::get_long).map(Into::into);
+        Ok(Self { flags: CommandFlags::from_arg_matches(matches)?, typed })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
 /// The options of `worker` that only a command worker has.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct CommandFlags {
@@ -53,15 +99,11 @@ pub(super) struct CommandFlags {
 
     #[command(flatten)]
     defaults: CommandDefaults,
-
-    /// These also apply to `--exec`. They are not among [`CommandFlags::args`].
-    #[arg(skip)]
-    pub(super) equipment: EquipmentArgs,
 }
 
 impl CommandFlags {
     /// Returns the flags, with a node's help texts reworded for a worker.
-    pub(super) fn args() -> Vec<Arg> {
+    fn args() -> Vec<Arg> {
         let all = Self::augment_args(Command::new("worker"));
         let reword = |arg: &Arg| {
             let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
@@ -69,23 +111,6 @@ impl CommandFlags {
             arg.help_heading("Command jobs")
         };
         all.get_arguments().map(reword).collect()
-    }
-
-    /// Reads the flags from the arguments of `worker`.
-    pub(super) fn parse(matches: &ArgMatches) -> Result<Self, Failure> {
-        let usage = |error: clap::Error| Failure::usage(error.to_string());
-        let equipment = EquipmentArgs::from_arg_matches(matches).map_err(usage)?;
-        let flags = Self { equipment, ..Self::from_arg_matches(matches).map_err(usage)? };
-        // A variable such as `RAFTQ_COMMAND_DIR` may be meant for a node, so it is not an error.
-        let is_given = |arg: &&Arg| {
-            matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
-        };
-        match Self::args().iter().find(is_given).and_then(Arg::get_long) {
-            Some(flag) if !flags.commands => Err(Failure::usage(format!(
-                "--{flag} applies only to command jobs: add --commands, or remove --{flag}"
-            ))),
-            Some(_) | None => Ok(flags),
-        }
     }
 
     /// Returns an error message if commands cannot run with these options.

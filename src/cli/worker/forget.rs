@@ -1,6 +1,6 @@
 //! `worker forget`: expires the leases of a worker whose host is known to be dead.
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::Args;
 use serde::Serialize;
 
 use crate::cli::support::exit::{Effect, Exit, Outcome};
@@ -9,11 +9,6 @@ use crate::cli::support::session::Session;
 use crate::tasks;
 use crate::types::WorkerId;
 
-const NAME: &str = "forget";
-const WORKER: &str = "worker";
-
-const ABOUT: &str = "End the attempts of a dead worker now, instead of waiting for their leases";
-
 const DETAILS: &str = "\
 Use this only for a host that is known to be dead. If the host is only disconnected, its jobs keep \
 running there while they are restarted elsewhere.
@@ -21,25 +16,20 @@ running there while they are restarted elsewhere.
 Each attempt ends as if its lease had expired: the job is retried if it has attempts left, and an \
 --at-most-once job fails. Exit codes: 1 if the worker is live, 3 if there is no such worker.";
 
+/// Options of `worker forget`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = DETAILS)]
+pub(super) struct ForgetArgs {
+    /// The worker's name (node 2's worker is node-2).
+    #[arg(value_name = "NAME")]
+    pub(super) worker: WorkerId,
+}
+
 /// The JSON output.
 #[derive(Debug, Serialize)]
 struct Forgotten<'a> {
     worker: &'a str,
     attempts: u64,
-}
-
-pub(super) fn command() -> Command {
-    let worker = Arg::new(WORKER)
-        .value_name("NAME")
-        .required(true)
-        .value_parser(value_parser!(WorkerId))
-        .help("The worker's name (node 2's worker is node-2)");
-    Command::new(NAME).about(ABOUT).after_help(DETAILS).arg(worker)
-}
-
-/// Returns the worker's name if these arguments of `worker` are a `forget`.
-pub(super) fn worker_in(matches: &ArgMatches) -> Option<&WorkerId> {
-    matches.subcommand_matches(NAME)?.get_one(WORKER)
 }
 
 pub(super) fn run(worker: &WorkerId, session: &Session, out: &mut Out) -> Outcome {

@@ -5,11 +5,12 @@ mod commands;
 pub mod exec;
 mod forget;
 
+pub use crate::compat::cli_worker::*;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, Subcommand};
+use clap::{Args, Subcommand};
 use futures::channel::oneshot;
 use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -22,8 +23,9 @@ use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::{Session, failure_of};
-use crate::cli::worker::commands::CommandFlags;
+use crate::cli::worker::commands::{CommandFlags, CommandOptions};
 use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
+use crate::cli::worker::forget::ForgetArgs;
 use crate::cli::workers::{self, WorkersArgs};
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
@@ -45,13 +47,45 @@ use crate::worker::stop_signals::without_echoes;
 
 /// Options of `worker`.
 #[derive(Clone, Debug, Args)]
+pub(crate) struct WorkerOptions {
+    #[command(flatten)]
+    pub(super) args: WorkerArgs,
+
+    #[command(flatten)]
+    commands: CommandOptions,
+
+    #[command(flatten)]
+    equipment: EquipmentArgs,
+
+    #[command(subcommand)]
+    added_verb: Option<AddedVerb>,
+}
+
+impl From<WorkerArgs> for WorkerOptions {
+    fn from(args: WorkerArgs) -> Self {
+        let (commands, equipment) = (CommandOptions::default(), EquipmentArgs::default());
+        Self { args, commands, equipment, added_verb: None }
+    }
+}
+
+impl WorkerOptions {
+    /// Returns whether these options run a worker, instead of managing one.
+    pub(super) fn runs_worker(&self) -> bool {
+        self.args.verb.is_none() && self.added_verb.is_none()
+    }
+}
+
+/// The subcommands of `worker` that the released [`WorkerVerb`] lacks.
+#[derive(Clone, Debug, Subcommand)]
+enum AddedVerb {
+    /// End the attempts of a dead worker now, instead of waiting for their leases.
+    Forget(ForgetArgs),
+}
+
+/// The released options of `worker`.
+#[derive(Clone, Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    // These are not fields or variants, because existing programs may build this struct with a
-    // literal, and match `WorkerVerb` exhaustively.
-    args = CommandFlags::args(),
-    args = EquipmentArgs::args(),
-    subcommands = [forget::command()],
     after_help = "Examples:\n  \
         raftq worker --commands --slots 8 --data /var/lib/builder\n  \
         raftq worker --queue mail --slots 8 --exec ./send-mail\n  \
@@ -185,28 +219,16 @@ impl WorkerArgs {
     }
 }
 
-pub fn run(args: &WorkerArgs, session: &Session, out: &mut Out) -> Outcome {
-    match &args.verb {
-        None => work(args, &CommandFlags::default(), session),
+pub(crate) fn execute(options: &WorkerOptions, session: &Session, out: &mut Out) -> Outcome {
+    match &options.args.verb {
+        None => match &options.added_verb {
+            Some(AddedVerb::Forget(args)) => forget::run(&args.worker, session, out),
+            None => work(options, session),
+        },
         Some(WorkerVerb::List(args)) => workers::run(args, session, out),
         Some(WorkerVerb::Drain(args)) => drain(args, session, out),
         Some(WorkerVerb::Quiet(name)) => decide(&name.worker, Intake::Quiet, session, out),
         Some(WorkerVerb::Resume(name)) => decide(&name.worker, Intake::Open, session, out),
-    }
-}
-
-/// Like [`run`], but also handles the arguments that are not fields of [`WorkerArgs`].
-pub(super) fn run_with(
-    args: &WorkerArgs,
-    matches: &ArgMatches,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
-    let matches = matches.subcommand_matches("worker").expect("the subcommand is `worker`");
-    match forget::worker_in(matches) {
-        Some(worker) => forget::run(worker, session, out),
-        None if args.verb.is_none() => work(args, &CommandFlags::parse(matches)?, session),
-        None => run(args, session, out),
     }
 }
 
@@ -319,12 +341,9 @@ fn left(worker: &WorkerId, workers: &[WorkerView]) -> Left {
     }
 }
 
-/// Performs the checks that clap cannot express. `matches` are the arguments of `worker`.
-pub(super) fn check_with(args: &WorkerArgs, matches: &ArgMatches) -> Result<(), Failure> {
-    check(args, &CommandFlags::parse(matches)?)
-}
-
-fn check(args: &WorkerArgs, flags: &CommandFlags) -> Result<(), Failure> {
+/// Performs the checks that clap cannot express.
+pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
+    let (args, flags) = (&options.args, options.commands.flags()?);
     let of_kind = if flags.commands { commands_fault(args, flags) } else { payloads_fault(args) };
     let fault = if let Some(fault) = of_kind {
         fault
@@ -332,7 +351,7 @@ fn check(args: &WorkerArgs, flags: &CommandFlags) -> Result<(), Failure> {
         fault
     } else if !(1..=WORKER_SLOTS_MAX).contains(&args.slots) {
         format!("cannot use {} slots: expected 1 to {WORKER_SLOTS_MAX}", args.slots)
-    } else if let Some(fault) = flags.equipment.fault(args.slots) {
+    } else if let Some(fault) = options.equipment.fault(args.slots) {
         fault
     } else if let Some(Err(why)) = args.exec.first().map(|program| look_up(program)) {
         why
@@ -409,8 +428,9 @@ fn start_exec(
 }
 
 /// Runs a worker until it is stopped.
-fn work(args: &WorkerArgs, flags: &CommandFlags, session: &Session) -> Outcome {
-    check(args, flags)?;
+fn work(options: &WorkerOptions, session: &Session) -> Outcome {
+    check(options)?;
+    let (args, flags) = (&options.args, options.commands.flags()?);
     warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
     let cannot = |why: String| Failure::other(format!("the worker cannot start: {why}"));
     let _lock = args.data.as_deref().map(claim).transpose().map_err(cannot)?;
@@ -436,7 +456,8 @@ fn work(args: &WorkerArgs, flags: &CommandFlags, session: &Session) -> Outcome {
         notes: args.data.clone(),
     };
     let is_named = args.name.is_some() || args.data.is_some();
-    let equipment = flags.equipment.equip(&name, is_named, args.data.as_deref()).map_err(cannot)?;
+    let equipment =
+        options.equipment.equip(&name, is_named, args.data.as_deref()).map_err(cannot)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
         (commands::start(flags, config, equipment, host, client), "commands".into())
