@@ -17,6 +17,8 @@ pub(crate) mod old_clients;
 #[cfg(feature = "server")]
 mod old_nodes;
 pub(crate) mod reason;
+#[cfg(feature = "server")]
+pub(crate) mod server;
 
 pub(crate) mod root {
     #[cfg(feature = "server")]
