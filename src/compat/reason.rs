@@ -186,7 +186,9 @@ macro_rules! shared_variants {
         impl From<JobReason> for Reason {
             fn from(reason: JobReason) -> Self {
                 match reason {
-                    $(JobReason::$variant $({ $($field),* })? => Self::$variant $({ $($field),* })?,)*
+                    $(JobReason::$variant $({ $($field),* })? => {
+                        Self::$variant $({ $($field),* })?
+                    })*
                     newer @ (worded_reason!(_) | JobReason::Unknown(_)) => {
                         let ReasonKeys { reason: name, text, .. } = newer.into();
                         Self::Other { name, text }

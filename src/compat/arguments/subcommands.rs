@@ -44,7 +44,8 @@ pub(crate) mod queues {
         List(QueueListArgs),
         /// List a queue's busiest groups.
         Groups(GroupsArgs),
-        /// Pause a queue so that no more jobs start; running jobs continue and new jobs are accepted.
+        /// Pause a queue so that no more jobs start; running jobs continue and new jobs are
+        /// accepted.
         Pause(NameArgs),
         /// Resume a paused or draining queue.
         Resume(NameArgs),
