@@ -1,0 +1,137 @@
+//! Each job option, set alone, reaches a worker. The tables of options decide what is tested.
+
+use std::sync::Arc;
+
+use crate::jobs::command::Command;
+use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::{AfterFailed, JobIds};
+use crate::jobs::job::Serves;
+use crate::jobs::job::attempt::{Attempt, JobDetails};
+use crate::jobs::lease::{Lease, ProcessClaim, ProcessId};
+use crate::jobs::options::{Options, UniqueUntil};
+use crate::jobs::resources::Resources;
+use crate::queue::tests::builders::{command, command_with, id, registration, tags, worker};
+use crate::queue::tests::rig::Rig;
+use crate::types::{Fence, GroupName, Incarnation, Level, Millis, UniqueKey};
+use crate::wire::message::Reply;
+
+/// The job that has the option.
+const JOB: u64 = 1;
+
+/// A completed job.
+const PREREQUISITE: u64 = 2;
+
+/// The callback of an open batch.
+const CALLBACK: u64 = 3;
+
+/// The options that only a cron or the cluster sets.
+const NOT_OF_SUBMITS: [&str; 2] = ["cron", "on_failure"];
+
+fn one_license() -> Resources {
+    [("license".to_owned(), "1".parse().unwrap())].into_iter().collect()
+}
+
+/// Submits a job with these options, and returns what its worker decodes.
+fn received(options: Options) -> Attempt {
+    let mut rig = Rig::restoring(Level::NEWEST);
+    let mut new = registration("w", 1, 4, Serves::Commands);
+    new.tags = tags(&["gpu"]);
+    let claim = ProcessClaim { id: ProcessId([1; 16]), kept: Vec::new(), resources: one_license() };
+    rig.apply(Command::RegisterProcess(new, claim));
+    let callback = command_with(CALLBACK, Options { hold: true, ..Options::default() });
+    rig.submit_all([command(PREREQUISITE), callback]);
+    rig.run(PREREQUISITE, true);
+    let is_callback = options.hold;
+    rig.submit_all([command_with(JOB, options)]);
+    if is_callback {
+        rig.apply(Command::CloseBatch(id(JOB)));
+    }
+    rig.pass(1000);
+    rig.settle();
+    assert_eq!(rig.start(), [JOB]);
+    let sent = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 2);
+    let Ok(Reply::Reserved(mut jobs)) = Reply::from_frame(&Reply::Reserved(sent).to_frame(0))
+    else {
+        panic!("not a list of assignments")
+    };
+    assert_eq!(jobs.len(), 1);
+    Attempt { fence: Fence(0), ..jobs.remove(0).into() }
+}
+
+/// Sets one option and any option that it requires, and changes `told` to what the worker must get.
+fn set_option(name: &str, options: &mut Options, told: &mut Attempt) {
+    let (key, details) = (UniqueKey::new("key").ok(), &mut told.details);
+    match name {
+        "priority" => options.priority = 9,
+        "delay_ms" => options.delay_ms = Some(500),
+        "at_ms" => options.at_ms = Some(Millis(1500)),
+        "ttl_ms" => options.ttl_ms = Some(60_000),
+        "timeout_ms" => (options.timeout_ms, told.timeout_ms) = (Some(700), Some(700)),
+        "retries" => (options.retries, details.retries, details.retries_left) = (3, 3, 3),
+        "backoff_ms" => options.backoff_ms = 5,
+        "backoff_max_ms" => options.backoff_max_ms = 5000,
+        "tags" => options.tags = tags(&["gpu"]),
+        "unique" => options.unique = key,
+        "unique_for_ms" => (options.unique, options.unique_for_ms) = (key, Some(60_000)),
+        "unique_until" => (options.unique, options.unique_until) = (key, UniqueUntil::Started),
+        "replace" => (options.unique, options.replace) = (key, true),
+        "after" => options.after = JobIds::new([id(PREREQUISITE)]),
+        "after_failed" => (options.hold, options.after_failed) = (true, Some(AfterFailed::Fail)),
+        "batch" => options.batch = Some(id(CALLBACK)),
+        "hold" => options.hold = true,
+        "interruptions" => options.interruptions = Some(2),
+        "group" => {
+            options.group = GroupName::new("acme").ok();
+            details.group = GroupName::new("acme").ok();
+        }
+        "meta" => {
+            options.meta.insert("task", "charge");
+            details.meta.insert("task", "charge");
+        }
+        "keep_output" => (options.keep_output, details.keep_output) = (Some(2048), Some(2048)),
+        _ => panic!("add an example of the option `{name}`"),
+    }
+}
+
+/// Sets one option of a setup. If the cluster applies it, also sets what the cluster grants.
+fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
+    match name {
+        "chdir" => setup.chdir = Some("/srv".into()),
+        "env" => setup.env = [("LANG".into(), "C".into())].into(),
+        "kill_after_ms" => setup.kill_after_ms = Some(0),
+        "ok_codes" => setup.ok_codes = [3].into(),
+        "final_codes" => setup.final_codes = [4].into(),
+        "stdin" => setup.stdin = Some("input".into()),
+        "lease" => (setup.lease, granted.lease_ms) = (Some(Lease::Fixed(9000)), Some(9000)),
+        "at_most_once" => (setup.at_most_once, granted.at_most_once) = (true, true),
+        "slots" => (setup.slots, granted.slots) = (Some(2), Some(2)),
+        "need" => (setup.need, granted.resources) = (setup.need.with("license", 1), one_license()),
+        _ => panic!("add an example of the option `{name}`"),
+    }
+}
+
+#[test]
+fn each_option_alone_reaches_a_worker() {
+    let plain = received(Options::default());
+    let names = Options::NONE.rows().map(|(name, ..)| name);
+    for name in names.filter(|name| !NOT_OF_SUBMITS.contains(name)) {
+        let (mut options, mut told) = (Options::default(), plain.clone());
+        set_option(name, &mut options, &mut told);
+        assert!(options.rows().any(|(row, is_set, _)| row == name && is_set), "{name}");
+        assert_eq!(received(options), told, "{name}");
+    }
+}
+
+#[test]
+fn each_setup_option_alone_reaches_a_worker() {
+    let plain = received(Options::default());
+    for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
+        let (mut setup, mut told) = (Setup::default(), plain.clone());
+        set_setup_option(name, &mut setup, &mut told.details);
+        assert_eq!(setup.payload_fault().is_none(), is_for_payloads, "{name}");
+        let setup = Some(Arc::new(setup));
+        told.setup = setup.clone().filter(|_| !is_for_cluster);
+        assert_ne!(told, plain, "{name}");
+        assert_eq!(received(Options { setup, ..Options::default() }), told, "{name}");
+    }
+}
