@@ -129,3 +129,29 @@ fn redact(reply: &mut Reply, own: JobId) {
         _ => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::command::{Command, Stamped};
+    use crate::jobs::job::{Body, NewJob};
+    use crate::queue::machine::Machine;
+    use crate::types::{Index, Millis, QueueName};
+
+    #[test]
+    fn record_of_another_job_is_reduced_to_its_result() {
+        let (id, mut machine) = (JobId([1; 16]), Machine::new());
+        let job = NewJob::plain(id, QueueName::default(), Body::Payload("secret".into()));
+        machine
+            .apply(Index(1), &Stamped { now: Millis(1), command: Command::SubmitJob(vec![job]) });
+        let whole = machine.job_record(id).unwrap();
+        assert!(whole.usage.is_some() && whole.job.body.is_some());
+        let reduced = JobRecord::bare(JobView { body: None, ..whole.job.clone() });
+        let reply = |record: &JobRecord| Reply::JobRecord(Box::new(record.clone()));
+        for (own, expected) in [(id, &whole), (JobId([2; 16]), &reduced)] {
+            let mut shown = reply(&whole);
+            redact(&mut shown, own);
+            assert_eq!(shown, reply(expected));
+        }
+    }
+}

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftq::jobs::change::Position;
 use raftq::jobs::job::{Body, JobView, NewJob, Status};
 use raftq::jobs::output_layout::Layout;
-use raftq::types::{Fence, Index, JobId, Millis, NodeId, QueueName, WorkerId};
+use raftq::types::{Fence, Index, JobId, Level, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
 
 use crate::support::harness::write_stdin;
@@ -23,7 +23,16 @@ pub(crate) struct FakeNode {
 impl FakeNode {
     /// `answer` returns the response to a request, or `None` to close the connection.
     pub(crate) fn new(answer: impl Fn(&Request) -> Option<Reply> + Send + Sync + 'static) -> Self {
-        let node = Node::bind();
+        Self::at(Level::FIRST, answer)
+    }
+
+    /// Like [`FakeNode::new`], for a cluster at this level.
+    pub(crate) fn at(
+        level: Level,
+        answer: impl Fn(&Request) -> Option<Reply> + Send + Sync + 'static,
+    ) -> Self {
+        let mut node = Node::bind();
+        node.welcome.level = level;
         let addr = node.addr.clone();
         let seen = node.serve(move |line, corr, request| match answer(&request) {
             Some(reply) => line.reply(corr, reply),

@@ -17,6 +17,7 @@ mod queue;
 mod reference;
 mod results;
 mod script;
+mod show;
 mod sim;
 mod tutorial;
 mod waiting;

@@ -1,0 +1,124 @@
+//! `show` reads a job with its lease, usage and steps, from a current node and from an older one.
+
+use std::time::Duration;
+
+use raftq::blocking::Client;
+use raftq::types::Level;
+use raftq::wire::message::{Code, Refusal, Reply, Request};
+use raftq::{CallOptions, Error};
+use serde_json::Value;
+
+use super::fake_node::{FakeNode, json, stderr, stdout};
+use crate::support::harness::{Cluster, until};
+use crate::support::http::get;
+
+const SCRIPT: &str = r#"raftq step sum -- echo 42 && until [ -e "$0" ]; do sleep 0.05; done"#;
+
+/// Starts a job that saves a step and runs until [`finish`]. Returns its id.
+fn start(cluster: &Cluster) -> String {
+    let gate = cluster.dir().join("gate");
+    let id =
+        cluster.ok(&["submit", "--lease", "1m", "--", "sh", "-c", SCRIPT, gate.to_str().unwrap()]);
+    let saved = || Some(cluster.json(&["get", id.trim()])).filter(has_step);
+    until("the step is saved", saved);
+    id.trim().to_owned()
+}
+
+fn finish(cluster: &Cluster, id: &str) {
+    std::fs::write(cluster.dir().join("gate"), "").unwrap();
+    cluster.ok(&["wait", id]);
+}
+
+fn has_step(job: &Value) -> bool {
+    job["checkpoints"][0]["name"] == "sum"
+}
+
+/// Returns the index of the last entry that the node has applied.
+fn applied(cluster: &Cluster, id: &str) -> String {
+    cluster.json(&["why", id])["index"].to_string()
+}
+
+fn requests(cluster: &Cluster) -> u64 {
+    let metrics = get(cluster.addr(1), "/metrics").text();
+    let value = metrics.lines().find_map(|line| line.strip_prefix("raftq_requests_total "));
+    value.unwrap().parse().unwrap()
+}
+
+/// Returns a node that, like release 0.3.0, ignores the `record` key. It passes each request on to
+/// the cluster, unless `rejects` selects it.
+fn old_node(cluster: &Cluster, rejects: fn(&Request) -> bool) -> FakeNode {
+    let client = Client::from(raftq::Client::builder().seeds([cluster.addr(1)]).build().unwrap());
+    FakeNode::at(Level::RESILIENCE, move |request| {
+        if rejects(request) {
+            return Some(Reply::Refused(Refusal::new(Code::Internal, "out of order")));
+        }
+        let reply = client.call(request.clone(), CallOptions::timeout(Duration::from_secs(30)));
+        Some(reply.unwrap_or_else(|error: Error| Reply::Refused(Refusal::from(&error))))
+    })
+}
+
+#[test]
+fn one_request_returns_usage_and_steps_at_any_consistency() {
+    let mut cluster = Cluster::start("show in one request", 1, &[]);
+    let id = start(&cluster);
+    let while_running = applied(&cluster, &id);
+    let running = cluster.json(&["show", &id]);
+    assert_eq!(running["attempt_lease"]["lease_ms"], 60_000, "{running}");
+    finish(&cluster, &id);
+    let (finished, now) = (cluster.json(&["show", &id]), applied(&cluster, &id));
+    assert!(finished["cpu_ms"].is_u64() && has_step(&finished), "{finished}");
+    let cases: [(&[&str], &Value); 5] = [
+        (&[], &finished),
+        (&["--stale"], &finished),
+        (&["--min-index", &now], &finished),
+        (&["--at-index", &now], &finished),
+        (&["--at-index", &while_running], &running),
+    ];
+    for (flags, expected) in cases {
+        assert_eq!(
+            cluster.json(&[&["show", id.as_str()][..], flags].concat()),
+            *expected,
+            "{flags:?}"
+        );
+    }
+    for flags in [&["--stale"][..], &["--at-index", now.as_str()]] {
+        let text = cluster.ok(&[&["show", id.as_str()][..], flags].concat());
+        assert!(text.contains("\nused ") && text.contains("step  sum"), "{flags:?}: {text}");
+    }
+
+    // The built-in worker's heartbeats would be counted too.
+    cluster.kill(1);
+    cluster.spawn_with(1, &["--slots", "0"]);
+    cluster.wait_whole();
+    let now = applied(&cluster, &id);
+    for flags in [&[][..], &["--stale"], &["--at-index", now.as_str()]] {
+        let before = requests(&cluster);
+        assert_eq!(cluster.json(&[&["show", id.as_str()][..], flags].concat()), finished);
+        assert_eq!(requests(&cluster) - before, 1, "{flags:?}");
+    }
+}
+
+#[test]
+fn older_node_is_asked_for_each_part() {
+    let cluster = Cluster::start("show on an older node", 1, &[]);
+    let id = start(&cluster);
+    let assert_same = |parts: &[&str]| {
+        let node = old_node(&cluster, |_| false);
+        let output = node.raftq(&["show", &id, "--json"]);
+        assert_eq!((json(&output), stderr(&output)), (cluster.json(&["show", &id]), String::new()));
+        assert_eq!(node.asked().iter().map(Request::name).collect::<Vec<_>>(), parts);
+    };
+    assert_same(&["GET_JOB", "WHY_JOB", "GET_USAGE", "READ_CHECKPOINTS"]);
+    finish(&cluster, &id);
+    assert_same(&["GET_JOB", "GET_USAGE", "READ_CHECKPOINTS"]);
+
+    let output = old_node(&cluster, |_| false).raftq(&["show", &id, "--stale"]);
+    assert!(output.status.success() && stdout(&output).contains("completed"), "{output:?}");
+    assert!(stderr(&output).contains("too old to show usage and steps"), "{output:?}");
+
+    let node = old_node(&cluster, |request| matches!(request, Request::GetUsage { .. }));
+    let output = node.raftq(&["show", &id, "--json"]);
+    assert!(output.status.success() && has_step(&json(&output)), "{output:?}");
+    let warning = stderr(&output);
+    assert!(warning.contains("cannot show the job's usage") && warning.contains("out of order"));
+}
