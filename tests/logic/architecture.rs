@@ -32,6 +32,18 @@ const SAME_LAYER: [(&str, &str); 6] = [
 const DETERMINISTIC: [&str; 8] =
     ["types", "collections", "msgpack", "raft", "jobs", "queue", "wire", "replica"];
 
+/// The conversions that those modules call.
+const DETERMINISTIC_COMPAT: [&str; 3] =
+    ["compat/assignment.rs", "compat/messages.rs", "compat/reason.rs"];
+
+/// Text that shows a detour around a released type, and the files outside `compat` that need it.
+const DETOURS: [(&str, &[&str]); 3] = [
+    ("Reason::Other", &[]),
+    (".details()", &["wire/reply.rs", "sim/"]),
+    // `config` lists the values of all flags, and clap's traits name the type.
+    ("&ArgMatches", &["cli/config/", "cli/worker/commands.rs"]),
+];
+
 /// Clocks, threads, sockets, files, random sources, and maps with a random order.
 const NONDETERMINISTIC: [&str; 16] = [
     "crate::clock",
@@ -193,9 +205,21 @@ fn files_do_not_import_each_other_in_circles() {
 #[test]
 fn deterministic_modules_use_no_clock_io_or_randomness() {
     let uses = uses_of(&NONDETERMINISTIC, |it| {
-        DETERMINISTIC.contains(&&*it.module) && !it.is_queue_test()
+        let is_conversion = DETERMINISTIC_COMPAT.iter().any(|path| it.path == Path::new(path));
+        is_conversion || DETERMINISTIC.contains(&&*it.module) && !it.is_queue_test()
     });
     assert_none(uses, "the simulator must be able to repeat a history");
+}
+
+#[test]
+fn released_types_are_converted_in_compat() {
+    for (text, exempt) in DETOURS {
+        let uses = uses_of(&[text], |it| {
+            let is_exempt = exempt.iter().any(|path| it.path.starts_with(path));
+            it.module != "compat" && !it.is_queue_test() && !is_exempt
+        });
+        assert_none(uses, "use the private type, and convert it in `compat`");
+    }
 }
 
 #[test]
