@@ -42,7 +42,7 @@ const LOG_NAME: &str = "floor-log";
 const KIND: &str = "raftq-floor";
 
 /// Interval between checks for a stop signal during startup.
-const LOOK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+const STOP_CHECK_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 /// A batch's round number and length.
 const HEAD_BYTES: usize = 12;
@@ -107,17 +107,17 @@ impl<T> Shared<T> {
 /// connection closes.
 pub fn node(dir: &Path, leads: Option<&[String]>) -> io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    tell(&listener.local_addr()?.to_string())?;
+    print_line(&listener.local_addr()?.to_string())?;
     end_with_stdin()?;
     let log = Log::make(dir)?;
-    tell("ready")?;
+    print_line("ready")?;
     match leads {
         None => follow(&listener, log),
         Some(followers) => lead(&listener, log, followers),
     }
 }
 
-fn tell(line: &str) -> io::Result<()> {
+fn print_line(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{line}")?;
     out.flush()
@@ -193,7 +193,7 @@ fn next_line(node: &mut Child, stop: &Stop) -> Result<String, String> {
         loop {
             stop.check()?;
             let mut waits = [PollFd::new(&*out, PollFlags::IN)];
-            match poll(&mut waits, Some(&LOOK)) {
+            match poll(&mut waits, Some(&STOP_CHECK_INTERVAL)) {
                 Ok(0) | Err(Errno::INTR) => {}
                 Ok(_) => break,
                 Err(error) => return Err(error.to_string()),
@@ -319,8 +319,8 @@ fn rounds(
         drop(held.wait(enough));
         for (stream, count) in owed.into_values() {
             // A closed connection is not an error.
-            let told = (&*stream).write_all(&vec![b'+'; count]);
-            if let Err(error) = told {
+            let written = (&*stream).write_all(&vec![b'+'; count]);
+            if let Err(error) = written {
                 log::debug!("cannot send a response: {error}");
             }
         }

@@ -163,19 +163,19 @@ fn make(path: &Path) -> io::Result<Option<File>> {
     let file = match File::create_new(&name) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(unmade(path, error)),
+        Err(error) => return Err(remove_unlocked(path, error)),
     };
     match file.try_lock() {
         // A process holds the lock while it removes the directory. We now hold the lock, so the
         // directory is safe if the lock file still exists.
         Ok(()) => Ok(name.exists().then_some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(unmade(path, error)),
+        Err(TryLockError::Error(error)) => Err(remove_unlocked(path, error)),
     }
 }
 
 /// Removes a directory that could not be locked, and returns `why`.
-fn unmade(path: &Path, why: io::Error) -> io::Error {
+fn remove_unlocked(path: &Path, why: io::Error) -> io::Error {
     if let Err(error) = fs::remove_dir_all(path) {
         log::warn!("{}: {error}", path.display());
     }

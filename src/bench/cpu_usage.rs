@@ -9,7 +9,7 @@ use crate::clock::monotonic;
 
 /// Timeout for each step of fetching metrics. Nodes are queried concurrently, so the delay from a
 /// hung node is shorter than any measurement.
-const PATIENCE: Duration = Duration::from_millis(300);
+const FETCH_TIMEOUT: Duration = Duration::from_millis(300);
 
 const METRICS_BYTES_MAX: u64 = 1 << 20;
 
@@ -135,9 +135,9 @@ fn syncs_of(addr: &str) -> Option<u64> {
 
 fn metrics_of(addr: &str) -> Option<String> {
     let found = addr.to_socket_addrs().ok()?.next()?;
-    let mut stream = TcpStream::connect_timeout(&found, PATIENCE).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
-    stream.set_write_timeout(Some(PATIENCE)).ok()?;
+    let mut stream = TcpStream::connect_timeout(&found, FETCH_TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(FETCH_TIMEOUT)).ok()?;
+    stream.set_write_timeout(Some(FETCH_TIMEOUT)).ok()?;
     let request = format!("GET /metrics HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let mut text = String::new();

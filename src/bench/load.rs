@@ -22,13 +22,13 @@ const LATENCY_NS_MAX: u64 = 120_000_000_000;
 const LATENCY_DIGITS: u8 = 3;
 
 /// The run fails if a response exceeds this timeout. A node always responds within 5.5 s.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The timeout for pending requests after the run is halted.
 const HALTED_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Maximum interval between checks for a halt or a broken connection.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -204,7 +204,7 @@ pub fn run(
     for end in [window.warm_up, window.warm_up + window.time] {
         let left = || (begin + end).saturating_sub(monotonic());
         while !left().is_zero() && is_running() {
-            std::thread::sleep(left().min(LOOK));
+            std::thread::sleep(left().min(CHECK_INTERVAL));
         }
         if left().is_zero() {
             mark();
@@ -242,7 +242,7 @@ struct Loop {
     /// Ends the run early.
     halt: Arc<AtomicBool>,
     /// When the connection last received bytes or was idle.
-    heard_at: Duration,
+    received_at: Duration,
     measured: Measured,
     out: BytesMut,
 }
@@ -266,7 +266,7 @@ impl Loop {
         halt: Arc<AtomicBool>,
     ) -> Self {
         let first = vec![begin; line.places];
-        let heard_at = begin;
+        let received_at = begin;
         let begin = begin + window.warm_up;
         Self {
             open: line.places,
@@ -277,7 +277,7 @@ impl Loop {
             later: Vec::new(),
             gate,
             halt,
-            heard_at,
+            received_at,
             measured: Measured::default(),
             out: BytesMut::new(),
         }
@@ -295,7 +295,7 @@ impl Loop {
             self.out.clear();
             self.read(&mut chunk)?;
             while let Some((place, verdict)) = self.line.speech.hear(&mut self.line.received)? {
-                self.heard(place, verdict);
+                self.record_result(place, verdict);
             }
             self.try_again();
             if self.halt.load(Ordering::Relaxed) {
@@ -319,16 +319,18 @@ impl Loop {
     /// Waits briefly for bytes. The wait ends early if a paused slot must resume.
     fn read(&mut self, chunk: &mut [u8]) -> Result<(), String> {
         let due = self.later.iter().map(|(due, ..)| *due).min();
-        let wait = due.map_or(LOOK, |due| due.saturating_sub(monotonic()).min(LOOK));
+        let wait =
+            due.map_or(CHECK_INTERVAL, |due| due.saturating_sub(monotonic()).min(CHECK_INTERVAL));
         let wait = wait.max(Duration::from_millis(1));
         let set = self.line.socket.set_read_timeout(Some(wait));
         set.map_err(|error| format!("cannot set a read timeout: {error}"))?;
-        let patience = if self.halt.load(Ordering::Relaxed) { HALTED_TIMEOUT } else { PATIENCE };
+        let patience =
+            if self.halt.load(Ordering::Relaxed) { HALTED_TIMEOUT } else { RESPONSE_TIMEOUT };
         match self.line.stream.read(chunk) {
             Ok(0) => Err("the node closed the connection".into()),
             Ok(count) => {
                 self.line.received.extend_from_slice(chunk.get(..count).unwrap_or_default());
-                self.heard_at = monotonic();
+                self.received_at = monotonic();
                 Ok(())
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(()),
@@ -336,9 +338,9 @@ impl Loop {
                 let now = monotonic();
                 // While a slot is paused, there might be no pending response.
                 if due.is_some() {
-                    self.heard_at = now;
+                    self.received_at = now;
                 }
-                match now.saturating_sub(self.heard_at) < patience {
+                match now.saturating_sub(self.received_at) < patience {
                     true => Ok(()),
                     false => Err(format!("no response for {patience:?}")),
                 }
@@ -347,7 +349,7 @@ impl Loop {
         }
     }
 
-    fn heard(&mut self, place: usize, verdict: Verdict) {
+    fn record_result(&mut self, place: usize, verdict: Verdict) {
         let now = monotonic();
         let counts = now >= self.begin && now < self.end;
         match verdict {

@@ -26,7 +26,7 @@ use crate::wire::message::{Code, Refusal, Reply, Request};
 pub const QUEUE: &str = "bench";
 
 /// Timeout for connecting and for the handshake.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates jobs of one size.
 #[derive(Clone, Debug)]
@@ -146,10 +146,10 @@ pub fn connect(
     let mut found = addr.to_socket_addrs().map_err(wrong)?;
     let found = found.next().ok_or_else(|| format!("{addr} has no address"))?;
     let connect = || {
-        let socket = TcpStream::connect_timeout(&found, PATIENCE)?;
+        let socket = TcpStream::connect_timeout(&found, CONNECT_TIMEOUT)?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        socket.set_write_timeout(Some(CONNECT_TIMEOUT))?;
         std::io::Result::Ok(socket)
     };
     let mut socket = connect().map_err(wrong)?;

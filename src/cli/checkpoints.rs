@@ -125,7 +125,7 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
     // Without the name, the step gets no more time than other background processes.
     let _is_named = rustix::thread::set_name(RUNNING_NAME).is_ok();
     let started = clock::monotonic();
-    let Ran { code, output, output_bytes } = match run_command(args, attempt.id.1) {
+    let CommandResult { code, output, output_bytes } = match run_command(args, attempt.id.1) {
         Ok(ran) => ran,
         Err(error) => {
             narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
@@ -224,7 +224,7 @@ impl Attempt<'_> {
 }
 
 /// The result of a step's command.
-struct Ran {
+struct CommandResult {
     /// As a shell reports it.
     code: u8,
     /// Empty if the output is too large to save.
@@ -232,7 +232,7 @@ struct Ran {
     output_bytes: usize,
 }
 
-fn run_command(args: &StepArgs, fence: Fence) -> io::Result<Ran> {
+fn run_command(args: &StepArgs, fence: Fence) -> io::Result<CommandResult> {
     // A worker signals all processes of a job. If this one exited first, the script would end, and
     // the command would lose its time to clean up. A signal must not interrupt the save either.
     let signal = Arc::new(AtomicUsize::new(0));
@@ -258,7 +258,7 @@ fn run_command(args: &StepArgs, fence: Fence) -> io::Result<Ran> {
     let code = shell_code(child.wait()?);
     let (output, output_bytes) = captured?;
     let code = if code == 0 && may_be_partial { 128 + signal } else { code };
-    Ok(Ran { code, output, output_bytes })
+    Ok(CommandResult { code, output, output_bytes })
 }
 
 /// Reads a command's stdout, and returns it with its size. Output that is too large to save goes to

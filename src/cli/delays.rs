@@ -15,7 +15,7 @@ use crate::format::job_references::Named;
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 
 /// Timeout for reading the options of the job that calls `retry-after`.
-const LOOK_TIME: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Options of `retry-after`.
 #[derive(Clone, Debug, Args)]
@@ -55,7 +55,7 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
     let next = next.map_err(Failure::usage)?;
     let (job, fence) = own_attempt("retry-after")?;
     session.note_attempt(AttemptNote::new(job, fence, Note::Next(next)), None)?;
-    let setup = session.get_within(job, LOOK_TIME).and_then(|job| job.options?.setup.clone());
+    let setup = session.get_within(job, LOOKUP_TIMEOUT).and_then(|job| job.options?.setup.clone());
     if setup.is_some_and(|setup| setup.at_most_once) {
         return Err(Failure::other(format!(
             "job {job} has --at-most-once, so it is not retried: if this command fails, the job \

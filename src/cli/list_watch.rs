@@ -27,7 +27,7 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     if !stdout().is_terminal() {
         loop {
-            let (mut table, _) = look(args, args.limit, session)?;
+            let (mut table, _) = fetch(args, args.limit, session)?;
             table.write(out, true)?;
             out.line("")?;
             out.flush()?;
@@ -40,7 +40,7 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
         let room = rows.saturating_sub(ROWS_AROUND).max(1);
         let limit = args.limit.min(u64::try_from(room).unwrap_or(u64::MAX));
         // Display the error and continue, because the user may be watching for an outage.
-        let shown = look(args, limit, session);
+        let shown = fetch(args, limit, session);
         out.bytes(self::shown(shown, rows)?.as_bytes())?;
         out.flush()?;
         std::thread::sleep(PAUSE);
@@ -48,7 +48,7 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Fetches the list. Also returns whether there are more jobs.
-fn look(args: &ListArgs, limit: u64, session: &Session) -> Result<(Table, bool), Failure> {
+fn fetch(args: &ListArgs, limit: u64, session: &Session) -> Result<(Table, bool), Failure> {
     let mut table = table();
     let reader = ListStyle::of_stdout();
     let next = pages(args, limit, session, |jobs| {

@@ -82,11 +82,11 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
     let mut reader = if is_full { reader.full() } else { reader };
     let mut gaps = Gaps::default();
     let mut attempt = 0;
-    let mut was_told = false;
+    let mut knows_state = false;
     let mut unfinished = Vec::new();
     loop {
-        let heard = match session.heard(&mut reader) {
-            Ok(Some(heard)) => heard,
+        let event = match session.heard(&mut reader) {
+            Ok(Some(event)) => event,
             Ok(None) => return Ok(Exit::Ok),
             Err(failure)
                 if failure.exit == Exit::Unreachable
@@ -94,44 +94,44 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
                     && session.limit().is_none()
                     && session.was_answered() =>
             {
-                if !std::mem::replace(&mut was_told, true) {
+                if !std::mem::replace(&mut knows_state, true) {
                     narrate(&format!("raftq: {}; retrying", failure.message));
                 }
                 continue;
             }
             Err(failure) => return Err(failure),
         };
-        was_told = false;
+        knows_state = false;
         if is_full {
-            gaps.note(&heard);
-            if matches!(heard, Heard::Lost { .. }) {
+            gaps.note(&event);
+            if matches!(event, Heard::Lost { .. }) {
                 continue;
             }
         }
-        let is_unavailable = matches!(heard, Heard::Later | Heard::Lost { .. });
+        let is_unavailable = matches!(event, Heard::Later | Heard::Lost { .. });
         let outage = is_unavailable.then(|| out_of_contact(id, session)).flatten();
-        if let Some(text) = outage.or_else(|| remark(&heard, attempt)) {
+        if let Some(text) = outage.or_else(|| notice(&event, attempt)) {
             // Flush stdout first, to preserve the order.
             out.flush()?;
             narrate(&format!("raftq: {text}"));
         }
         if session.json()
-            && let Some(part) = printed_part(&mut unfinished, &heard, attempt)
+            && let Some(part) = printed_part(&mut unfinished, &event, attempt)
         {
             out.json(&part)?;
         }
-        if let Heard::Attempt { attempt: begun, .. } = &heard {
+        if let Heard::Attempt { attempt: begun, .. } = &event {
             attempt = *begun;
         }
         if session.json() {
-            if let Some(part) = part(&heard, attempt) {
+            if let Some(part) = part(&event, attempt) {
                 out.json(&part)?;
             }
-        } else if let Heard::Bytes(bytes) = &heard {
+        } else if let Heard::Bytes(bytes) = &event {
             out.bytes(bytes)?;
         }
         out.flush()?;
-        if let Heard::Over(status) = heard {
+        if let Heard::Over(status) = event {
             gaps.check()?;
             return Ok(if args.follow { exit_of(status) } else { Exit::Ok });
         }
@@ -147,8 +147,8 @@ struct Gaps {
 }
 
 impl Gaps {
-    fn note(&mut self, heard: &Heard) {
-        match heard {
+    fn note(&mut self, event: &Heard) {
+        match event {
             Heard::Attempt { .. } => *self = Self::default(),
             Heard::Dropped(count) => self.dropped_bytes += count,
             Heard::Lost { addr, .. } => self.lost_worker = Some(addr.clone()),
@@ -180,8 +180,8 @@ fn out_of_contact(id: JobId, session: &Session) -> Option<String> {
 }
 
 /// Returns the notice for stderr, if any. `before` is the previous attempt, or 0.
-fn remark(heard: &Heard, before: u32) -> Option<String> {
-    match heard {
+fn notice(event: &Heard, before: u32) -> Option<String> {
+    match event {
         Heard::Waits if before == 0 => Some("waiting for a worker".into()),
         Heard::Waits => Some(format!("attempt {before} has ended; waiting for the next one")),
         Heard::Attempt { attempt, worker, .. } => {
@@ -207,9 +207,9 @@ fn remark(heard: &Heard, before: u32) -> Option<String> {
 
 /// Builds the JSON object for output. An incomplete UTF-8 character (up to 3 bytes) is kept in
 /// `unfinished` for the next call.
-fn printed_part(unfinished: &mut Vec<u8>, heard: &Heard, attempt: u32) -> Option<PartShape> {
+fn printed_part(unfinished: &mut Vec<u8>, event: &Heard, attempt: u32) -> Option<PartShape> {
     let mut bytes = std::mem::take(unfinished);
-    if let Heard::Bytes(more) = heard {
+    if let Heard::Bytes(more) = event {
         bytes.extend_from_slice(more);
         let last = bytes.utf8_chunks().last().map(|chunk| chunk.invalid()).unwrap_or_default();
         if str::from_utf8(last).is_err_and(|error| error.error_len().is_none()) {
@@ -224,9 +224,9 @@ fn printed_part(unfinished: &mut Vec<u8>, heard: &Heard, attempt: u32) -> Option
     })
 }
 
-fn part(heard: &Heard, attempt: u32) -> Option<PartShape> {
+fn part(event: &Heard, attempt: u32) -> Option<PartShape> {
     let part = PartShape { attempt, ..PartShape::default() };
-    match heard {
+    match event {
         Heard::Attempt { fence, worker, .. } => Some(PartShape {
             worker: worker.as_ref().map(ToString::to_string),
             fence: Some(Number(fence.0)),
@@ -254,8 +254,8 @@ mod tests {
     #[test]
     fn partial_character_is_buffered() {
         let mut unfinished = Vec::new();
-        let mut hear = |heard| {
-            printed_part(&mut unfinished, &heard, 1)
+        let mut hear = |event| {
+            printed_part(&mut unfinished, &event, 1)
                 .map(|it| (it.output.unwrap(), it.output_base64))
         };
         assert_eq!(hear(Heard::Bytes(b"caf\xc3"[..].into())), Some(("caf".into(), None)));

@@ -21,7 +21,7 @@ use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
 use crate::format::number::Number;
 use crate::format::values;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::types::QueueName;
@@ -346,7 +346,7 @@ fn show_change(
             QueueChange::Limit(Some(limit)) => format!("limit {limit}"),
             QueueChange::Rate(None) => "no rate".into(),
             QueueChange::Rate(Some(rate)) => {
-                format!("rate {}/{}", rate.count, in_words(rate.per_ms))
+                format!("rate {}/{}", rate.count, format_ms(rate.per_ms))
             }
             QueueChange::Retain(None) => "uses the cluster's retention limits".into(),
             QueueChange::Retain(Some(rule)) => format!("keeps {}", rule.in_words()),
@@ -389,7 +389,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
         warn_unknown(queue, change, changed, session);
     }
     let mut progress = Progress::default();
-    let mut was_told = false;
+    let mut knows_state = false;
     let mut changes = ChangeWait::new(Some(queue.clone()));
     while left > 0 {
         if deadline.has_passed() {
@@ -403,13 +403,13 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
                 let view = queues.into_iter().find(|it| it.name == *queue);
                 left = view.as_ref().map_or(0, |view| view.pending.saturating_add(view.running));
                 if let Some(view) = view.filter(|_| left > 0) {
-                    progress.show(&left_in_words(&view));
+                    progress.show(&describe_remaining(&view));
                     if view.draining_ms.is_none() {
                         let text = format!("queue {queue} is no longer draining: it was resumed");
                         return Err(Failure::other(text));
                     }
-                    if view.paused_ms.is_some() && view.running == 0 && !was_told {
-                        was_told = true;
+                    if view.paused_ms.is_some() && view.running == 0 && !knows_state {
+                        knows_state = true;
                         let program = session.program();
                         progress.remark(&format!(
                             "queue {queue} is paused, so its jobs cannot start. To continue: \
@@ -420,8 +420,8 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             // The drain continues during an outage, so keep waiting.
             Err(failure) if failure.exit == Exit::Unreachable => {
-                if !was_told {
-                    was_told = true;
+                if !knows_state {
+                    knows_state = true;
                     progress.remark(&format!("{}; still waiting", failure.message));
                 }
             }
@@ -439,7 +439,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn left_in_words(view: &QueueView) -> String {
+fn describe_remaining(view: &QueueView) -> String {
     let held = if view.held > 0 {
         format!(" ({} delayed or waiting for other jobs)", view.held)
     } else {

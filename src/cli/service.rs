@@ -15,7 +15,7 @@ use crate::cli::support::output::Out;
 use crate::client::http::one_request;
 
 /// How long `health` waits for a node, unless `--timeout` is given.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The service subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -50,7 +50,9 @@ pub(super) fn run(
 ) -> Outcome {
     let out = &mut Out::stdout();
     let shown = match verb {
-        ServiceVerb::Health => return health(&target()?, timeout.unwrap_or(PATIENCE), json, out),
+        ServiceVerb::Health => {
+            return health(&target()?, timeout.unwrap_or(REQUEST_TIMEOUT), json, out);
+        }
         ServiceVerb::Config(args) => config::run(args, grammar, json, out),
         ServiceVerb::Man { dir } => man::pages(grammar, dir),
         ServiceVerb::Completions { shell } => man::completions(&grammar, *shell, out),

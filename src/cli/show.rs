@@ -15,17 +15,17 @@ use crate::format::display::{command_line, moment, plain};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
 use crate::format::number::Number;
-use crate::format::resources::usage_in_words;
+use crate::format::resources::format_usage;
 use crate::format::timeline::asked_until;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
-use crate::jobs::duration::in_words as span_in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::intake::Progress;
 use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::reason::roughly;
-use crate::jobs::resources::{JobUsage, bytes_in_words};
+use crate::jobs::resources::{JobUsage, format_bytes};
 use crate::types::{Millis, WorkerId};
 
 /// Options of `show`.
@@ -88,8 +88,8 @@ pub(crate) fn show_record(
 /// Formats the job's last progress report and its time. Empty if there is none.
 #[must_use]
 pub fn progress_in_words(job: &JobView) -> String {
-    let said = |it: &Progress| format!("{} (at {})", it.in_words(), moment(it.at_ms));
-    job.progress.as_ref().map(said).unwrap_or_default()
+    let describe = |it: &Progress| format!("{} (at {})", it.in_words(), moment(it.at_ms));
+    job.progress.as_ref().map(describe).unwrap_or_default()
 }
 
 /// Formats the job's body in one line. Empty if it is unknown.
@@ -103,7 +103,7 @@ pub fn body_in_words(job: &JobView) -> String {
 }
 
 /// Options that [`options_in_words`] or [`in_words`] describe. Others are shown raw.
-const IN_WORDS: [&str; 25] = [
+const DESCRIBED_OPTIONS: [&str; 25] = [
     "priority",
     "delay_ms",
     "at_ms",
@@ -135,18 +135,14 @@ const IN_WORDS: [&str; 25] = [
 #[must_use]
 pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     let options = job.options.as_deref().unwrap_or(Options::NONE);
-    let span = |ms: Option<u64>| ms.map(span_in_words).unwrap_or_default();
+    let span = |ms: Option<u64>| ms.map(format_ms).unwrap_or_default();
     let priority = options.priority;
     let (first, longest) = (options.backoff_ms, options.backoff_max_ms);
     let pauses = match first {
         0 => "immediately".into(),
-        first if first == longest => format!("after {} each", span_in_words(first)),
+        first if first == longest => format!("after {} each", format_ms(first)),
         first => {
-            format!(
-                "after {} at first, then up to {}",
-                span_in_words(first),
-                span_in_words(longest)
-            )
+            format!("after {} at first, then up to {}", format_ms(first), format_ms(longest))
         }
     };
     let retries = match options.retries {
@@ -167,7 +163,7 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
             format!("{key}, until it starts")
         }
         (Some(key), None) => format!("{key}, until it ends"),
-        (Some(key), Some(ms)) => format!("{key}, for {}", span_in_words(ms)),
+        (Some(key), Some(ms)) => format!("{key}, for {}", format_ms(ms)),
     };
     let interrupted = match (job.interrupted, options.interruptions) {
         (0, None) => String::new(),
@@ -199,7 +195,7 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
             "keeps",
             options
                 .keep_output
-                .map(|_| format!("{} of output", job.output_limit_in_words()))
+                .map(|_| format!("{} of output", job.format_output_limit()))
                 .unwrap_or_default(),
         ),
         ("slot", options.cron.as_ref().map(|cron| moment(cron.slot_ms)).unwrap_or_default()),
@@ -207,7 +203,8 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         ("final exit", final_codes),
         ("stdin", setup.stdin.as_ref().map(|it| format!("{} bytes", it.len())).unwrap_or_default()),
     ];
-    let others = options.rows().filter(|(name, differs, _)| *differs && !IN_WORDS.contains(name));
+    let others =
+        options.rows().filter(|(name, differs, _)| *differs && !DESCRIBED_OPTIONS.contains(name));
     words.extend(others.map(|(name, _, value)| (name, value.to_string())));
     words
 }
@@ -230,19 +227,19 @@ fn usage_fields(
     };
     let last = usage.of(fence);
     let earlier = job.past.iter().filter(|past| past.fence != fence).filter_map(|past| {
-        let words = usage_in_words(usage.of(past.fence));
+        let words = format_usage(usage.of(past.fence));
         (!words.is_empty()).then(|| ("earlier", format!("{words} in attempt {}", past.attempt)))
     });
     let full = last.output_bytes.filter(|_| job.output_cut).map(|bytes| {
         let (id, program) = (job.id, session.program());
         format!(
             "{id}.{fence}.log on {worker}; {} printed, see {program} logs --full {id}",
-            bytes_in_words(bytes)
+            format_bytes(bytes)
         )
     });
     let own = [
         ("holds", usage.resources.to_string()),
-        ("used", usage_in_words(last)),
+        ("used", format_usage(last)),
         ("log file", full.unwrap_or_default()),
     ];
     own.into_iter().chain(earlier).collect()
@@ -257,7 +254,7 @@ fn options_and_lease(
     let mut words = options_in_words(job);
     let Some(lease) = lease else { return words };
     let option = words.iter().position(|(name, _)| *name == "lease").map(|at| words.remove(at).1);
-    let length = span_in_words(lease.lease_ms);
+    let length = format_ms(lease.lease_ms);
     let option = option.filter(|option| !option.is_empty() && *option != length);
     let worker = job.worker.as_ref().map(WorkerId::as_str).unwrap_or_default();
     let remark = match (lease.worker_too_old, option) {

@@ -142,13 +142,13 @@ fn list<T: ToString>(numbers: impl Iterator<Item = T>) -> String {
 }
 
 /// The command that replays the current run. It is printed if a panic aborts the program.
-static AGAIN: Mutex<String> = Mutex::new(String::new());
+static REPLAY_COMMAND: Mutex<String> = Mutex::new(String::new());
 
 /// Reports a panic as a failed check, in builds where panics abort.
-fn tell_panics() {
+fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
         if cfg!(panic = "abort") {
-            let again = AGAIN.lock().unwrap_or_else(PoisonError::into_inner);
+            let again = REPLAY_COMMAND.lock().unwrap_or_else(PoisonError::into_inner);
             narrate(&format!("BROKEN: a node panicked: {info}\nagain: {again}"));
             std::process::exit(i32::from(Exit::Failure.code()));
         }
@@ -163,7 +163,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
         let bug = bug.ok_or_else(|| Failure::usage(format!("unknown bug {name}")))?;
         plant(Some(bug));
     }
-    tell_panics();
+    install_panic_hook();
     let mut sums = match &args.state {
         Some(path) => read_state(path)?,
         None => BTreeMap::new(),
@@ -174,13 +174,13 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
         let mut progress = Progress::new(seed, args.minutes);
         let again = args.again(seed);
         let result = setup.run_counting_leases(&mut |world, sum| {
-            AGAIN.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&again);
-            progress.tell(world, sum);
+            REPLAY_COMMAND.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&again);
+            progress.print_if_due(world, sum);
         });
         match result {
             Ok((report, leases)) => {
                 progress.end(&report, leases);
-                tell(seed, &report, leases, json, out)?;
+                print_report(seed, &report, leases, json, out)?;
                 if let Some(path) = &args.state {
                     add(&mut sums, seed, &report, leases);
                     write_state(path, &sums)?;
@@ -229,7 +229,7 @@ fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 32] {
     ]
 }
 
-fn tell(
+fn print_report(
     seed: u64,
     report: &Report,
     leases: LeaseCounts,
@@ -307,18 +307,18 @@ struct Progress {
     seed: u64,
     minutes: u64,
     began: Duration,
-    told: Duration,
+    printed_at: Duration,
 }
 
 impl Progress {
     fn new(seed: u64, minutes: u64) -> Self {
-        Self { seed, minutes, began: clock::thread_cpu(), told: clock::monotonic() }
+        Self { seed, minutes, began: clock::thread_cpu(), printed_at: clock::monotonic() }
     }
 
-    fn tell(&mut self, world: u64, sum: &Report) {
+    fn print_if_due(&mut self, world: u64, sum: &Report) {
         let now = clock::monotonic();
-        if now.saturating_sub(self.told) >= PROGRESS_EVERY {
-            self.told = now;
+        if now.saturating_sub(self.printed_at) >= PROGRESS_EVERY {
+            self.printed_at = now;
             narrate(&format!("seed {}, world {world}: {}", self.seed, self.text(sum)));
         }
     }

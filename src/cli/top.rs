@@ -19,7 +19,7 @@ use crate::client::watch::From;
 use crate::clock;
 use crate::collections;
 use crate::format::display::{moment, or_nothing, plain};
-use crate::format::resources::free_in_words;
+use crate::format::resources::format_free;
 use crate::format::values;
 use crate::jobs::change::{Event, What};
 use crate::jobs::job::{JobView, Status};
@@ -75,13 +75,14 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
         return Err(Failure::usage(text));
     }
     let seen = Arc::new(Mutex::new(Activity::default()));
-    let (mut watcher, told) = (session.watch(From::Oldest).without_progress(), Arc::clone(&seen));
+    let (mut watcher, shared_seen) =
+        (session.watch(From::Oldest).without_progress(), Arc::clone(&seen));
     let present = session.watch(From::Now);
     let (catching_up, caught_up) = sync_channel(0);
     // The thread has nothing to save, so it is not joined.
     std::thread::Builder::new()
         .name("top watch".into())
-        .spawn(move || follow(&mut watcher, present, &told, catching_up))
+        .spawn(move || follow(&mut watcher, present, &shared_seen, catching_up))
         .map_err(|error| Failure::other(format!("cannot watch: {error}")))?;
     // A single frame on the alternate screen would vanish before it is read.
     let is_terminal = stdout().is_terminal() && args.count != Some(1);
@@ -370,7 +371,7 @@ fn worker_table(
             worker.intake.beside(&worker.state),
             worker.running.to_string(),
             worker.slots.to_string(),
-            match free.get(&worker.id).map(free_in_words) {
+            match free.get(&worker.id).map(format_free) {
                 Some(free) => format!("{}  {}", bar(worker.running, worker.slots), free.join(" ")),
                 None => bar(worker.running, worker.slots),
             },

@@ -17,7 +17,7 @@ use crate::jobs::change::{Change, Event, Position, What};
 use crate::types::QueueName;
 
 /// Timeout for checking whether the start position is ahead of the log.
-const LOOK_TIME: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -126,7 +126,7 @@ pub fn run(args: &WatchArgs, session: &Session, out: &mut Out) -> Outcome {
 /// Warns if the position is ahead of the log. A recreated cluster starts again at index 1, so the
 /// watch would print nothing for a long time.
 fn warn_if_ahead(position: Position, session: &Session) {
-    if let Ok(status) = session.status_within(LOOK_TIME)
+    if let Ok(status) = session.status_within(LOOKUP_TIMEOUT)
         && status.from_leader
         && position.index > status.commit_index
     {
@@ -161,9 +161,9 @@ fn line(event: &Event) -> String {
     word("until", change.held_ms.map(moment));
     word("rule", change.rule.as_deref().map(rule_in_words));
     word("intake", change.intake.map(|intake| intake.as_str().into()));
-    if let Some(said) = &change.progress {
-        word("percent", Some(said.percent.to_string()));
-        word("note", Some(format!("{:?}", said.note)).filter(|_| !said.note.is_empty()));
+    if let Some(report) = &change.progress {
+        word("percent", Some(report.percent.to_string()));
+        word("note", Some(format!("{:?}", report.note)).filter(|_| !report.note.is_empty()));
     }
     if let Some(cron) = &change.cron {
         word("cron", Some(cron.name.to_string()));

@@ -17,7 +17,7 @@ use crate::client::leases::Leases;
 use crate::format::display::moment;
 use crate::format::json::WorkerShape;
 use crate::format::lease::detached_counts;
-use crate::format::resources::free_in_words;
+use crate::format::resources::format_free;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::count;
@@ -28,7 +28,7 @@ use crate::wire::message::{Reply, Request};
 use crate::wire::reads::Consistency;
 
 /// Timeout for fetching the worker list. After a timeout, the warning is omitted.
-const LOOK_TIME: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a worker that can be assigned jobs.
 const LIVE: &str = "live";
@@ -93,7 +93,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
             moment(worker.registered_ms),
         ];
         row.extend((!detached.is_empty()).then(|| detached_of(worker).to_string()));
-        let own = free.get(&worker.id).map(free_in_words).unwrap_or_default();
+        let own = free.get(&worker.id).map(format_free).unwrap_or_default();
         row.extend((!free.is_empty()).then(|| own.join(" ")));
         table.row(row);
     }
@@ -141,7 +141,7 @@ impl Need {
         let (command, tags, slots) =
             (self.payloads_of.is_none(), self.tags.clone(), Some(size.slots()));
         let check = Request::CheckNeeds { queue, command, tags, slots, need: size.needs };
-        let options = CallOptions::timeout(deadline.left_at_most(LOOK_TIME));
+        let options = CallOptions::timeout(deadline.left_at_most(LOOKUP_TIMEOUT));
         let Reply::NeedsChecked(why) = session.client().call(check, options).ok()? else {
             return None;
         };
@@ -195,7 +195,7 @@ pub fn warn_unserved(needs: &BTreeSet<Need>, deadline: Deadline, session: &Sessi
         return;
     }
     // A token that is limited to some queues cannot list the workers.
-    let workers = session.workers_within(deadline.left_at_most(LOOK_TIME));
+    let workers = session.workers_within(deadline.left_at_most(LOOKUP_TIMEOUT));
     let unmet = |need: &Need| workers.as_ref().and_then(|workers| need.unmet(workers));
     for unmet in needs.iter().filter_map(|it| unmet(it).or_else(|| it.too_large(deadline, session)))
     {

@@ -8,7 +8,7 @@ use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
 use crate::format::display::{grouped, plain};
 use crate::format::job_references::Named;
-use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape, counts_in_words};
+use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape, format_counts};
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::types::JobId;
 
@@ -83,7 +83,7 @@ fn show_count(id: JobId, count: u64, session: &Session, out: &mut Out) -> Result
 
 fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Failure> {
     let counts = workflow.counts;
-    out.line(&format!("jobs: {}", counts_in_words(counts)))?;
+    out.line(&format!("jobs: {}", format_counts(counts)))?;
     if let Some(first) = &workflow.first_failure {
         let (name, error) = (plain(&first.name), plain(&first.error));
         out.line(&format!("first {}: {name}, job {}: {error}", first.status.as_str(), first.id))?;
@@ -99,7 +99,7 @@ fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Fai
     for (stage, number) in workflow.stages.iter().zip(1_u32..) {
         let after: Vec<_> = stage.after.iter().map(|at| at.saturating_add(1).to_string()).collect();
         let after = if after.is_empty() { "-".into() } else { after.join(",") };
-        let (name, jobs) = (plain(&stage.name), counts_in_words(stage.counts));
+        let (name, jobs) = (plain(&stage.name), format_counts(stage.counts));
         table.row(vec![number.to_string(), name, after, jobs, stage.job.to_string()]);
     }
     table.write(out, true)?;

@@ -1,6 +1,6 @@
 //! Client methods for cluster administration: the log, leadership, members, limits and tokens.
 
-use crate::client::client::{CallOptions, Client, misplaced};
+use crate::client::client::{CallOptions, Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::command::Limits;
@@ -35,7 +35,7 @@ impl Client {
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
         let request = Request::TransferLeadership { to };
         let Reply::Transferred { to } = self.ask(request).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(to)
     }
@@ -47,7 +47,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Error> {
         let Reply::MembersChanged(done) = self.ask(Request::ChangeMembers(change)).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(done)
     }
@@ -58,7 +58,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn hold_level(&self, hold: bool) -> Result<(), Error> {
         let Reply::LevelHeld { .. } = self.ask(Request::HoldLevel { hold }).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(())
     }
@@ -80,7 +80,9 @@ impl Client {
     }
 
     async fn ask_limits(&self, request: Request) -> Result<Limits, Error> {
-        let Reply::Limits(limits) = self.ask(request).await? else { return Err(misplaced()) };
+        let Reply::Limits(limits) = self.ask(request).await? else {
+            return Err(unexpected_reply());
+        };
         Ok(*limits)
     }
 
@@ -90,7 +92,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn change_keys(&self, change: KeyChange) -> Result<(), Error> {
         let Reply::KeysChanged = self.ask(Request::ChangeKeys(change)).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(())
     }
@@ -101,7 +103,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn tokens(&self) -> Result<(bool, Vec<TokenView>), Error> {
         let Reply::Tokens { required, tokens } = self.ask(Request::ListTokens).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok((required, tokens))
     }
@@ -109,7 +111,7 @@ impl Client {
 
 fn lines(reply: Reply) -> Result<Vec<LogLine>, Error> {
     let Reply::Log(lines) = reply else {
-        return Err(misplaced());
+        return Err(unexpected_reply());
     };
     Ok(lines)
 }

@@ -3,7 +3,7 @@
 #[cfg(feature = "server")]
 use bytes::Bytes;
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::bulk::Action;
 use crate::jobs::checkpoints::Checkpoint;
@@ -35,7 +35,9 @@ impl Client {
 
     /// Sends a request that reads or writes checkpoints.
     pub(crate) async fn ask_checkpoints(&self, request: Request) -> Result<Vec<Checkpoint>, Error> {
-        let Reply::Checkpoints(listing) = self.ask(request).await? else { return Err(misplaced()) };
+        let Reply::Checkpoints(listing) = self.ask(request).await? else {
+            return Err(unexpected_reply());
+        };
         Ok(listing.checkpoints)
     }
 

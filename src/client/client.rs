@@ -55,7 +55,7 @@ const POLL_MS_MAX: u64 = 20_000;
 
 /// How long [`Client::cluster_status`] waits for a leader before it returns a follower's status
 /// instead.
-const LEADER_SOUGHT: Duration = Duration::from_secs(2);
+const LEADER_WAIT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(POLL_MS_MAX <= WAIT_MS_MAX);
 
@@ -293,7 +293,7 @@ impl Client {
                 None => Either::Right(self.ask(Request::SubmitJob(job))),
             }
         };
-        let Reply::Submitted(submitted) = call.await? else { return Err(misplaced()) };
+        let Reply::Submitted(submitted) = call.await? else { return Err(unexpected_reply()) };
         Ok(submitted)
     }
 
@@ -303,7 +303,7 @@ impl Client {
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist or was purged.
     pub async fn get(&self, id: JobId) -> Result<JobView, Error> {
         let Reply::Job(job) = self.ask(Request::GetJob { id }).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(*job)
     }
@@ -370,7 +370,7 @@ impl Client {
         let request = Request::WaitJobs { ids: poll.ids.clone(), wait_ms: clock::whole_ms(wait) };
         let until = now.after(wait.saturating_add(self.request_timeout));
         let Reply::Waited(results) = self.call_until(request, None, until).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(waiting.record(poll, results, now))
     }
@@ -437,7 +437,7 @@ impl Client {
     ) -> Result<QueueChanged, Error> {
         let Reply::QueueChanged(changed) = self.ask(Request::ChangeQueue { queue, change }).await?
         else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(changed)
     }
@@ -455,7 +455,7 @@ impl Client {
     pub async fn change_worker(&self, worker: WorkerId, intake: Intake) -> Result<u32, Error> {
         let request = Request::ChangeWorker { worker, intake };
         let Reply::WorkerChanged { running } = self.ask(request).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(running)
     }
@@ -472,7 +472,7 @@ impl Client {
     pub async fn close_batch(&self, callback: JobId) -> Result<Members, Error> {
         let Reply::BatchClosed(members) = self.ask(Request::CloseBatch { id: callback }).await?
         else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(members)
     }
@@ -485,7 +485,7 @@ impl Client {
     /// current.
     pub async fn report_progress(&self, report: ProgressReport) -> Result<(), Error> {
         let Reply::ProgressNoted = self.ask(Request::ReportProgress(report)).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(())
     }
@@ -538,7 +538,7 @@ impl Client {
             let after = queues.last().map(|queue| queue.name.clone());
             let request = Request::ListQueues(QueueFilter { after, limit: 0 });
             let Reply::Queues { queues: page, more } = self.ask(request).await? else {
-                return Err(misplaced());
+                return Err(unexpected_reply());
             };
             let is_last = !more || page.is_empty();
             queues.extend(page);
@@ -554,7 +554,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn workers(&self) -> Result<Vec<WorkerView>, Error> {
         let Reply::Workers(workers) = self.ask(Request::ListWorkers).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(workers)
     }
@@ -574,7 +574,7 @@ impl Client {
     pub(crate) async fn cluster_health(&self, with_findings: bool) -> Result<Health, Error> {
         let began = clock::now();
         let end = began.after(self.request_timeout);
-        let sought = began.after(LEADER_SOUGHT.min(self.request_timeout / 2));
+        let sought = began.after(LEADER_WAIT.min(self.request_timeout / 2));
         let mut best: Option<Health> = None;
         let mut interval = PollInterval::up_to(STATUS_PAUSE_MAX);
         let mut failed = None;
@@ -589,11 +589,11 @@ impl Client {
         }
         loop {
             // The lookup of the leader's host name may still be running. A lookup can take longer
-            // than `LEADER_SOUGHT`.
+            // than `LEADER_WAIT`.
             let is_looking_up = self.pool.is_looking_up();
             let addrs = self.pool.cluster().addrs();
             let own_views = addrs.into_iter().map(|addr| {
-                let until = clock::now().after(LEADER_SOUGHT).min(end);
+                let until = clock::now().after(LEADER_WAIT).min(end);
                 self.health(with_findings, Some(addr), until)
             });
             for view in join_all(own_views).await {
@@ -604,7 +604,7 @@ impl Client {
                 }
             }
             if !is_looking_up || clock::now() >= end {
-                return best.ok_or_else(|| failed.unwrap_or_else(misplaced));
+                return best.ok_or_else(|| failed.unwrap_or_else(unexpected_reply));
             }
             clock::sleep_until(clock::now().after(interval.next_pause()).min(end)).await;
         }
@@ -620,7 +620,7 @@ impl Client {
         let local = node.is_some();
         let ask = async |request| {
             let reply = self.call_until(request, node.clone(), until).await?;
-            Health::of_reply(reply).ok_or_else(misplaced)
+            Health::of_reply(reply).ok_or_else(unexpected_reply)
         };
         let health = ask(Request::GetClusterStatus { local }).await?;
         match with_findings && health.status.level_max >= Level::RESILIENCE {
@@ -757,7 +757,7 @@ fn newer(best: Option<Health>, health: Health) -> Option<Health> {
 
 /// The error for a response of the wrong type. It never occurs, because [`Call::answered`] rejects
 /// such responses.
-pub(crate) fn misplaced() -> Error {
+pub(crate) fn unexpected_reply() -> Error {
     let refusal = Box::new(Refusal::internal("the response does not match the request"));
     Error::Refused { refusal, story: Box::<Story>::default() }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::client::blocking;
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::client::job::Job;
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
@@ -116,7 +116,7 @@ impl Client {
     pub async fn place_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Error> {
         let Reply::CronAdded(added) = self.ask(Request::AddCron(Box::new(cron), placing)).await?
         else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(added)
     }
@@ -133,7 +133,7 @@ impl Client {
     ) -> Result<CronChanged, Error> {
         let Reply::CronChanged(changed) = self.ask(Request::ChangeCron { name, change }).await?
         else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(changed)
     }
@@ -145,9 +145,9 @@ impl Client {
     pub async fn cron(&self, name: CronName) -> Result<CronView, Error> {
         let filter = CronFilter { name: Some(name), ..CronFilter::default() };
         let Reply::Crons { crons, .. } = self.ask(Request::ListCrons(filter)).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
-        crons.into_iter().next().ok_or_else(misplaced)
+        crons.into_iter().next().ok_or_else(unexpected_reply)
     }
 
     /// Returns all crons, sorted by name.
@@ -160,7 +160,7 @@ impl Client {
             let after = crons.last().map(|cron| cron.name.clone());
             let request = Request::ListCrons(CronFilter { after, ..CronFilter::default() });
             let Reply::Crons { crons: page, more } = self.ask(request).await? else {
-                return Err(misplaced());
+                return Err(unexpected_reply());
             };
             let is_last = !more || page.is_empty();
             crons.extend(page);

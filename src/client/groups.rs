@@ -1,6 +1,6 @@
 //! Client methods for the groups of a queue.
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::types::QueueName;
@@ -30,7 +30,7 @@ impl Client {
     ) -> Result<QueueChanged, Error> {
         let request = Request::ChangeGroupRules { queue, change };
         let Reply::QueueChanged(changed) = self.ask(request).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(changed)
     }
@@ -42,7 +42,9 @@ impl Client {
     /// Any [`Error`].
     pub async fn groups(&self, queue: QueueName, limit: u32) -> Result<QueueGroups, Error> {
         let request = Request::ListGroups { queues: vec![queue], limit };
-        let Reply::Groups(mut queues) = self.ask(request).await? else { return Err(misplaced()) };
-        queues.pop().ok_or_else(misplaced)
+        let Reply::Groups(mut queues) = self.ask(request).await? else {
+            return Err(unexpected_reply());
+        };
+        queues.pop().ok_or_else(unexpected_reply)
     }
 }

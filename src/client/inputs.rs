@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::dependencies::inputs::{Input, InputPage, ReadInputs};
 use crate::tasks;
@@ -47,7 +47,7 @@ impl InputSource {
             }
         };
         let Reply::Inputs(page) = client.ask(Request::ReadInputs(request)).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(*page)
     }
@@ -83,7 +83,7 @@ impl InputReader {
         while self.page.is_empty() && !self.is_last_page {
             let page = self.source.page(self.request).await?;
             if page.next.is_some() && page.next <= self.request.cursor {
-                return Err(misplaced());
+                return Err(unexpected_reply());
             }
             (self.request.cursor, self.is_last_page) = (page.next, page.next.is_none());
             (self.page, self.purged) = (page.inputs.into(), page.purged);

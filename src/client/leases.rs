@@ -1,6 +1,6 @@
 //! Client methods that list leases and expire those of a dead worker.
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::lease::{ATTEMPTS_MAX, Lease, LeaseView};
 use crate::types::{JobId, WorkerId};
@@ -32,7 +32,7 @@ impl Client {
         let Reply::Leases { default, attempts, more } =
             self.ask(Request::ListLeases { job, worker }).await?
         else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(Leases { default, attempts, more })
     }
@@ -52,7 +52,7 @@ impl Client {
         loop {
             let count = match self.ask(Request::ForgetWorker { worker: worker.clone() }).await {
                 Ok(Reply::Released { count }) => u64::from(count),
-                Ok(_) => return Err(misplaced()),
+                Ok(_) => return Err(unexpected_reply()),
                 // The previous request expired the last attempt.
                 Err(Error::Refused { refusal, .. })
                     if total > 0

@@ -8,7 +8,7 @@ use futures::Stream;
 use futures::stream::unfold;
 
 use crate::client::call::known_nodes::Addr;
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
@@ -85,23 +85,23 @@ pub struct OutputReader {
     /// Offset of the attempt's next byte.
     from: u64,
     /// Bytes of the attempt received so far.
-    heard_bytes: u64,
+    received_bytes: u64,
     /// The attempt was read to its end.
     over: bool,
     /// The node that runs the attempt, if known.
     node: Option<Addr>,
     /// Whether a node has reported the job's state. Until a node has done so, requests do not wait
     /// for output.
-    was_told: bool,
-    heard: VecDeque<Heard>,
+    knows_state: bool,
+    events: VecDeque<Heard>,
     /// Records the emitted events, so that they are not repeated.
-    said: Said,
+    emitted: Emitted,
     is_done: bool,
     not_before: Moment,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct Emitted {
     waits: bool,
     later: bool,
     lost: bool,
@@ -118,12 +118,12 @@ impl Client {
             is_full: false,
             fence: None,
             from: 0,
-            heard_bytes: 0,
+            received_bytes: 0,
             over: false,
             node: None,
-            was_told: false,
-            heard: VecDeque::new(),
-            said: Said::default(),
+            knows_state: false,
+            events: VecDeque::new(),
+            emitted: Emitted::default(),
             is_done: false,
             not_before: Moment(0),
         }
@@ -156,8 +156,8 @@ impl OutputReader {
     /// resumes at the same position.
     pub async fn next(&mut self) -> Result<Option<Heard>, Error> {
         loop {
-            if let Some(heard) = self.heard.pop_front() {
-                return Ok(Some(heard));
+            if let Some(event) = self.events.pop_front() {
+                return Ok(Some(event));
             }
             if self.is_done {
                 return Ok(None);
@@ -176,7 +176,7 @@ impl OutputReader {
     pub fn into_stream(self) -> impl Stream<Item = Result<Heard, Error>> {
         unfold(self, |mut reader| async move {
             match reader.next().await {
-                Ok(Some(heard)) => Some((Ok(heard), reader)),
+                Ok(Some(event)) => Some((Ok(event), reader)),
                 Ok(None) => None,
                 Err(error) => Some((Err(error), reader)),
             }
@@ -186,7 +186,7 @@ impl OutputReader {
     /// Polls the attempt's node, or any node if the attempt's node is unknown. Returns `None` if
     /// the attempt's node did not respond.
     async fn ask(&mut self) -> Result<Option<Output>, Error> {
-        let wait_ms = if self.follows && self.was_told { POLL_MS_MAX } else { 0 };
+        let wait_ms = if self.follows && self.knows_state { POLL_MS_MAX } else { 0 };
         let (id, fence, from, over) = (self.id, self.fence, self.from, self.over);
         let request = Request::ReadOutput(ReadOutput { id, fence, from, over, wait_ms });
         let now = clock::now();
@@ -194,16 +194,16 @@ impl OutputReader {
         let Some(node) = self.node.clone() else {
             let until = now.after(poll.saturating_add(self.client.request_timeout));
             let Reply::Output(output) = self.client.call_until(request, None, until).await? else {
-                return Err(misplaced());
+                return Err(unexpected_reply());
             };
             return Ok(Some(*output));
         };
         match self.client.ask_once(&node, request, now.after(poll + NODE_TIMEOUT)).await {
             Ok(Reply::Output(output)) => return Ok(Some(*output)),
-            Ok(_) => return Err(misplaced()),
-            Err(why) if !self.said.lost => {
-                self.said.lost = true;
-                self.heard.push_back(Heard::Lost { addr: node.to_string(), why });
+            Ok(_) => return Err(unexpected_reply()),
+            Err(why) if !self.emitted.lost => {
+                self.emitted.lost = true;
+                self.events.push_back(Heard::Lost { addr: node.to_string(), why });
             }
             Err(_) => {}
         }
@@ -217,7 +217,7 @@ impl OutputReader {
         let (fence, from) = if self.over { (None, 0) } else { (self.fence, self.from) };
         let request = Request::ReadFullOutput { id: self.id, fence, from, relayed: false };
         let Reply::FullOutput(output) = self.client.ask(request).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(*output)
     }
@@ -227,7 +227,7 @@ impl OutputReader {
         let was_over = self.over && fence == self.fence;
         if let Some(fence) = fence.filter(|fence| self.fence != Some(*fence)) {
             (self.fence, self.from, self.over) = (Some(fence), 0, false);
-            self.heard.push_back(Heard::Attempt { attempt, fence, worker: worker.clone() });
+            self.events.push_back(Heard::Attempt { attempt, fence, worker: worker.clone() });
         }
         if fence.is_some() && !was_over {
             // A command that prints faster than this reader reads would keep it going forever.
@@ -242,17 +242,17 @@ impl OutputReader {
             self.over = !running;
             if let Some(worker) = worker.filter(|_| self.over && length.is_none()) {
                 let why = "the attempt ended without a report".into();
-                self.heard.push_back(Heard::Lost { addr: worker.to_string(), why });
+                self.events.push_back(Heard::Lost { addr: worker.to_string(), why });
             }
             if self.over && self.follows {
                 return;
             }
-        } else if fence.is_none() && !std::mem::replace(&mut self.said.waits, true) {
-            self.heard.push_back(Heard::Waits);
+        } else if fence.is_none() && !std::mem::replace(&mut self.emitted.waits, true) {
+            self.events.push_back(Heard::Waits);
         }
         self.not_before = clock::now().after(FULL_POLL_PAUSE);
         if !self.follows || status.is_final() && !running {
-            self.heard.push_back(Heard::Over(status));
+            self.events.push_back(Heard::Over(status));
             self.is_done = true;
         }
     }
@@ -260,20 +260,20 @@ impl OutputReader {
     fn take(&mut self, output: Output) {
         let before = self.progress();
         // A redirect to another node does not report the job's state.
-        self.was_told |= output.source != Source::Elsewhere;
+        self.knows_state |= output.source != Source::Elsewhere;
         match output.source {
             Source::None => {
                 self.failed_attempt(&output);
-                if !std::mem::replace(&mut self.said.waits, true) {
-                    self.heard.push_back(Heard::Waits);
+                if !std::mem::replace(&mut self.emitted.waits, true) {
+                    self.events.push_back(Heard::Waits);
                 }
                 self.end_unless_followed(output.status);
             }
             Source::Elsewhere => self.node = output.addr.map(|addr| Addr::from(addr.as_str())),
             Source::Later => {
                 self.begin(&output);
-                if !std::mem::replace(&mut self.said.later, true) {
-                    self.heard.push_back(Heard::Later);
+                if !std::mem::replace(&mut self.emitted.later, true) {
+                    self.events.push_back(Heard::Later);
                 }
                 self.end_unless_followed(output.status);
             }
@@ -287,17 +287,17 @@ impl OutputReader {
 
     /// Returns the parts of the state that change when a response contains something new.
     fn progress(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
-        (self.heard.len(), self.fence, self.over, self.node.clone())
+        (self.events.len(), self.fence, self.over, self.node.clone())
     }
 
     /// Resets the position if the response is for a new attempt.
     fn begin(&mut self, output: &Output) {
         let Some(fence) = output.fence.filter(|fence| self.fence != Some(*fence)) else { return };
-        (self.fence, self.from, self.heard_bytes, self.over) = (Some(fence), 0, 0, false);
-        self.said = Said::default();
+        (self.fence, self.from, self.received_bytes, self.over) = (Some(fence), 0, 0, false);
+        self.emitted = Emitted::default();
         let Output { attempt, worker, .. } = output;
         let (attempt, worker) = (*attempt, worker.clone());
-        self.heard.push_back(Heard::Attempt { attempt, fence, worker });
+        self.events.push_back(Heard::Attempt { attempt, fence, worker });
     }
 
     /// Emits the output of the last attempt of a job that waits for a retry.
@@ -307,19 +307,19 @@ impl OutputReader {
         }
         // An interrupted attempt keeps its number, so there may be no earlier number.
         self.begin(&Output { attempt: output.attempt.saturating_sub(1).max(1), ..output.clone() });
-        self.heard.extend(output.cut.then_some(Heard::End));
+        self.events.extend(output.cut.then_some(Heard::End));
         self.print(0, output.bytes.clone());
         self.over = true;
     }
 
     fn live(&mut self, output: Output) {
         self.begin(&output);
-        self.said.lost = false;
+        self.emitted.lost = false;
         let Output { from, bytes, over, status, .. } = output;
         let has_news = !bytes.is_empty();
         self.print(from, bytes);
         self.over |= over;
-        if !has_news || self.over || self.heard_bytes >= UNFOLLOWED_BYTES_MAX {
+        if !has_news || self.over || self.received_bytes >= UNFOLLOWED_BYTES_MAX {
             self.end_unless_followed(status);
         }
     }
@@ -328,11 +328,11 @@ impl OutputReader {
         self.begin(&output);
         let Output { from, bytes, cut, status, .. } = output;
         if cut && !self.over {
-            self.heard.extend([Heard::End, Heard::Bytes(bytes)]);
+            self.events.extend([Heard::End, Heard::Bytes(bytes)]);
         } else if !self.over {
             self.print(from, bytes);
         }
-        self.heard.push_back(Heard::Over(status));
+        self.events.push_back(Heard::Over(status));
         self.is_done = true;
     }
 
@@ -340,18 +340,18 @@ impl OutputReader {
     fn print(&mut self, from: u64, bytes: Bytes) {
         let dropped = from.saturating_sub(self.from);
         if dropped > 0 {
-            self.heard.push_back(Heard::Dropped(dropped));
+            self.events.push_back(Heard::Dropped(dropped));
         }
         self.from = self.from.max(from.saturating_add(bytes.len() as u64));
-        self.heard_bytes = self.heard_bytes.saturating_add(bytes.len() as u64);
+        self.received_bytes = self.received_bytes.saturating_add(bytes.len() as u64);
         if !bytes.is_empty() {
-            self.heard.push_back(Heard::Bytes(bytes));
+            self.events.push_back(Heard::Bytes(bytes));
         }
     }
 
     fn end_unless_followed(&mut self, status: Status) {
         if !self.follows {
-            self.heard.push_back(Heard::Over(status));
+            self.events.push_back(Heard::Over(status));
             self.is_done = true;
         }
     }

@@ -1,8 +1,8 @@
 //! Paged reads, reads with a chosen consistency level, and the `why` request.
 
-use crate::client::client::{CallOptions, Client, misplaced};
+use crate::client::client::{CallOptions, Client, unexpected_reply};
 use crate::client::error::Error;
-use crate::client::watch::{LOOK_TIME, is_gone};
+use crate::client::watch::{LOOKUP_TIMEOUT, is_gone};
 use crate::jobs::job::JobView;
 use crate::jobs::reason::Explanation;
 use crate::types::{Index, JobId};
@@ -28,7 +28,7 @@ impl Page {
     /// [`Error::Refused`] if the response has another type.
     pub fn of(reply: Reply) -> Result<Self, Error> {
         let (reply, index) = told_index(reply);
-        let Reply::Jobs { jobs, more, after } = reply else { return Err(misplaced()) };
+        let Reply::Jobs { jobs, more, after } = reply else { return Err(unexpected_reply()) };
         // Older nodes omit `after`, but they never send an empty page when more jobs follow.
         let next = after.or_else(|| jobs.last().map(|job| job.id)).filter(|_| more);
         Ok(Self { jobs, next, index })
@@ -45,7 +45,7 @@ impl Client {
         let options = CallOptions::timeout(self.request_timeout);
         let Reply::Explained(explanation) = self.call(Request::WhyJob { id }, options).await?
         else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(*explanation)
     }
@@ -86,25 +86,25 @@ impl Client {
         let keeps_details = options.keeps_details;
         let reply = match self.call(request.clone(), options).await {
             Err(error) if is_past && is_gone(&error) => {
-                self.ask_everybody(request, keeps_details, error).await?
+                self.try_all_nodes(request, keeps_details, error).await?
             }
             answer => answer?,
         };
         match told_index(reply) {
             (reply, Some(index)) => Ok((reply, index)),
-            (_, None) => Err(misplaced()),
+            (_, None) => Err(unexpected_reply()),
         }
     }
 
     /// Tries every node, because nodes discard history at different times.
-    async fn ask_everybody(
+    async fn try_all_nodes(
         &self,
         request: Request,
         keeps_details: bool,
         error: Error,
     ) -> Result<Reply, Error> {
         for addr in self.addrs() {
-            let mut options = CallOptions::timeout(LOOK_TIME).node(addr.to_string());
+            let mut options = CallOptions::timeout(LOOKUP_TIMEOUT).node(addr.to_string());
             options.keeps_details = keeps_details;
             if let Ok(reply) = self.call(request.clone(), options).await {
                 return Ok(reply);

@@ -1,6 +1,6 @@
 //! Client methods that read the resources of workers and the usage of jobs.
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::types::JobId;
@@ -13,7 +13,7 @@ impl Client {
     /// Returns [`Error::Refused`] with `NOT_FOUND` if the job does not exist.
     pub async fn usage(&self, id: JobId) -> Result<JobUsage, Error> {
         let Reply::Usage(usage) = self.ask(Request::GetUsage { id }).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(*usage)
     }
@@ -25,7 +25,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn resources(&self) -> Result<Vec<WorkerResources>, Error> {
         let Reply::Resources(all) = self.ask(Request::ListResources { worker: None }).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(all)
     }

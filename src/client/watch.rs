@@ -7,7 +7,7 @@ use futures::Stream;
 use futures::stream::unfold;
 
 use crate::client::call::known_nodes::Addr;
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
@@ -23,7 +23,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// When one node has discarded changes, the watcher asks the other nodes, each with this timeout.
 /// The timeout is short because some nodes may be down.
-pub(super) const LOOK_TIME: Duration = Duration::from_secs(2);
+pub(super) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(POLL_MS_MAX <= WAIT_MS_MAX);
 
@@ -113,7 +113,7 @@ impl Watcher {
         let wait_ms = if self.watch.after.is_some() { POLL_MS_MAX } else { 0 };
         let time = self.client.request_timeout;
         let Watched { events, next } = match self.ask(self.node.clone(), wait_ms, time).await {
-            Err(error) if is_gone(&error) => self.ask_everybody(error).await?,
+            Err(error) if is_gone(&error) => self.try_all_nodes(error).await?,
             Err(error) => {
                 self.node = None;
                 return Err(error);
@@ -151,15 +151,15 @@ impl Watcher {
         let request = Request::Watch(Watch { wait_ms, ..self.watch.clone() });
         let until = clock::now().after(Duration::from_millis(wait_ms).saturating_add(time));
         let Reply::Watched(watched) = self.client.call_until(request, node, until).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(watched)
     }
 
     /// Tries every node, because nodes discard changes at different times.
-    async fn ask_everybody(&mut self, mut error: Error) -> Result<Watched, Error> {
+    async fn try_all_nodes(&mut self, mut error: Error) -> Result<Watched, Error> {
         for addr in self.client.addrs() {
-            match self.ask(Some(addr.clone()), 0, LOOK_TIME).await {
+            match self.ask(Some(addr.clone()), 0, LOOKUP_TIMEOUT).await {
                 Ok(watched) => {
                     self.node = Some(addr);
                     return Ok(watched);

@@ -160,7 +160,7 @@ pub(crate) mod jobs_queue_rules {
     /// Formats a duration in the largest unit that represents it exactly.
     #[must_use]
     pub fn in_words(ms: u64) -> String {
-        crate::jobs::duration::in_words(ms)
+        crate::jobs::duration::format_ms(ms)
     }
 }
 

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::format::number::Number;
 use crate::jobs::change::{Event, What};
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::intake::Intake;
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{Millis, QueueName, WorkerId};
@@ -60,12 +60,12 @@ pub struct EventShape<'a> {
 impl<'a> From<&'a Event> for EventShape<'a> {
     fn from(event: &'a Event) -> Self {
         let Event { position, now_ms, change } = event;
-        let (said, cron) = (change.progress.as_ref(), change.cron.as_ref());
+        let (report, cron) = (change.progress.as_ref(), change.cron.as_ref());
         // On a completed job, `error` holds a note (see `timeline::error_and_note`).
         let (error, note) = if change.what == What::Completed {
             (None, change.error.as_deref())
         } else {
-            (change.error.as_deref(), said.map(|said| said.note.as_str()))
+            (change.error.as_deref(), report.map(|report| report.note.as_str()))
         };
         let number = |at: Option<Millis>| at.map(|at| Number(at.0));
         Self {
@@ -85,7 +85,7 @@ impl<'a> From<&'a Event> for EventShape<'a> {
             held_ms: change.held_ms.map(|at| Number(at.0)),
             rule: change.rule.as_deref().map(rule_in_words),
             intake: change.intake.map(Intake::as_str),
-            percent: said.map(|said| said.percent),
+            percent: report.map(|report| report.percent),
             note,
             cron: cron.map(|cron| cron.name.as_str()),
             slot_ms: number(cron.and_then(|cron| cron.slot_ms)),
@@ -105,6 +105,6 @@ pub fn rule_in_words(change: &QueueChange) -> String {
         QueueChange::Rate(None) => "rate none".into(),
         QueueChange::Retain(None) => "retain none".into(),
         QueueChange::Retain(Some(rule)) => format!("retain {}", rule.in_words()),
-        QueueChange::Rate(Some(rate)) => format!("rate {}/{}", rate.count, in_words(rate.per_ms)),
+        QueueChange::Rate(Some(rate)) => format!("rate {}/{}", rate.count, format_ms(rate.per_ms)),
     }
 }

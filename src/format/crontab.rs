@@ -46,7 +46,7 @@ const COMMAND_STARTERS: [&str; 20] = [
 ];
 
 /// Variables that only a cron daemon uses. `MAILTO` is handled separately.
-const OF_THE_DAEMON: [&str; 5] =
+const DAEMON_VARIABLES: [&str; 5] =
     ["MAILFROM", "CONTENT_TYPE", "CONTENT_TRANSFER_ENCODING", "RANDOM_DELAY", "MLS_LEVEL"];
 
 /// A line that is neither empty nor a comment.
@@ -197,7 +197,7 @@ impl Reader<'_> {
                  --on-failure 'mail -s \"$RAFTQ_CRON failed\" \"$MAILTO\"'",
             ),
             "TZ" => Some("TZ affects only the commands: use CRON_TZ or --tz for the schedules"),
-            _ if OF_THE_DAEMON.contains(&name) => {
+            _ if DAEMON_VARIABLES.contains(&name) => {
                 Some("this variable is passed to commands, but raftq ignores it")
             }
             _ if value.contains('$') || value.starts_with('~') => {

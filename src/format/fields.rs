@@ -18,7 +18,7 @@ use crate::jobs::lease::Lease;
 const REPEATED_BYTES_MAX: usize = 200;
 
 /// Parses a value in the same way as the command line.
-pub(super) fn said<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+pub(super) fn from_str<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,

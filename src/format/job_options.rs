@@ -15,8 +15,8 @@ use serde_json::{Map, Value};
 
 use crate::format::display::quote;
 use crate::format::fields::{
-    all_counted, command, counted, lease_or_auto, metadata, milliseconds, needs, one_or_many, said,
-    variables,
+    all_counted, command, counted, from_str, lease_or_auto, metadata, milliseconds, needs,
+    one_or_many, variables,
 };
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
@@ -27,7 +27,7 @@ use crate::format::variable::Variable;
 use crate::format::{lease, times, values};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::lease::Lease;
 use crate::jobs::options::{
     BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, DURATION_MS_MAX, Options, PRIORITY_DEFAULT,
@@ -51,7 +51,7 @@ pub struct JobOptions {
     /// The customer, tenant or resource that the job belongs to: up to 256 bytes of text. The
     /// groups of a queue take turns, and can be limited separately (see queue limit --per-group).
     #[arg(long, value_name = "NAME")]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     #[schemars(description = "The customer, tenant or resource that the job belongs to. Groups \
         take turns, and can be limited separately.")]
     pub group: Option<GroupName>,
@@ -59,14 +59,14 @@ pub struct JobOptions {
     /// Delay before the job may start, such as 30s, 10m or 1h30m.
     #[arg(long = "in", alias = "delay", value_name = "DUR")]
     #[arg(allow_hyphen_values = true, conflicts_with = "at")]
-    #[serde(rename = "in", deserialize_with = "said")]
+    #[serde(rename = "in", deserialize_with = "from_str")]
     pub delay: Option<Pause>,
 
     /// Earliest start time. Accepts 2026-11-27T10:00:00Z, or a local time such as '2026-11-27
     /// 10:00' or 'tomorrow 9:00'. Times such as 10:00, 5pm and 'monday 8:30' mean the next
     /// occurrence.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     #[schemars(description = "Earliest start time, such as 2026-11-27T10:00:00Z. Conflicts with \
         `in`.")]
     pub at: Option<At>,
@@ -74,7 +74,7 @@ pub struct JobOptions {
     /// Fail the job if it has not started within this time. The time is measured from submission,
     /// or from the start time set with --in or --at.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     #[schemars(description = "Fail the job if it has not started within this time after its \
         start time.")]
     pub ttl: Option<Span>,
@@ -82,7 +82,7 @@ pub struct JobOptions {
     /// Time limit for one attempt, after which the command is killed and the attempt fails. To set
     /// a timeout for the request to the cluster, use --timeout instead.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     #[schemars(description = "Time limit for one attempt, after which the attempt fails.")]
     pub job_timeout: Option<Span>,
 
@@ -93,12 +93,12 @@ pub struct JobOptions {
 
     /// Delay before the first retry. The delay doubles with each retry [default: 1s].
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     pub backoff: Option<Pause>,
 
     /// Maximum delay before a retry. Up to 25% is added as jitter [default: 10m].
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     pub backoff_max: Option<Pause>,
 
     /// Fail the job after more than N interruptions. A job is interrupted when its worker is
@@ -153,20 +153,20 @@ pub struct JobOptions {
     /// If an unfinished job in the queue has this key, print that job's id instead of creating a
     /// job.
     #[arg(long, value_name = "KEY")]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     #[schemars(description = "If an unfinished job in the queue has this key, return that job \
         instead of creating one.")]
     pub unique: Option<UniqueKey>,
 
     /// Keep the unique key reserved for this long after submission, even if the job has finished.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true, requires = "unique")]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     pub unique_for: Option<Span>,
 
     /// When the job releases its unique key. With `started`, one more job can be submitted while
     /// this one runs, and starts after this one has finished [default: finished].
     #[arg(long, value_name = "started|finished")]
-    #[serde(alias = "unique_until", deserialize_with = "said")]
+    #[serde(alias = "unique_until", deserialize_with = "from_str")]
     pub unique_until: Option<UniqueUntil>,
 
     /// Start after these jobs have finished. Specify up to 64 ids by repeating the flag or using
@@ -181,12 +181,12 @@ pub struct JobOptions {
     /// What to do if a prerequisite fails or is cancelled: fail this job, cancel it, or run it
     /// anyway [default: run for a batch callback, otherwise fail].
     #[arg(long, value_name = "fail|cancel|run")]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     pub after_failed: Option<AfterFailed>,
 
     /// Add the job to this batch. Use the id that raftq batch open printed.
     #[arg(long, value_name = "ID")]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     #[schemars(description = "Add the job to the batch with this id.")]
     pub in_batch: Option<Named>,
 
@@ -203,7 +203,7 @@ pub struct JobOptions {
 
     /// How much stdout and stderr to keep, from 1KiB to 1MiB [default: 16KiB].
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
-    #[serde(alias = "keep_output", deserialize_with = "said")]
+    #[serde(alias = "keep_output", deserialize_with = "from_str")]
     pub keep_output: Option<OutputSize>,
 
     /// Run this shell command whenever a job of the cron has failed, and once if the cron stalls.
@@ -231,7 +231,7 @@ pub struct JobOptions {
 
     /// Time between SIGTERM and SIGKILL, up to 1h [default: 5s].
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
-    #[serde(alias = "kill_after", deserialize_with = "said")]
+    #[serde(alias = "kill_after", deserialize_with = "from_str")]
     pub kill_after: Option<Pause>,
 
     /// Exit codes that count as success, such as 0,1 for grep [default: 0].
@@ -337,7 +337,7 @@ pub struct JobOptions {
     pub queue: Option<QueueName>,
     /// The job's id. Submitting the same job with the same id again has no effect.
     #[arg(skip)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "from_str")]
     pub id: Option<JobId>,
     /// Wait for the job to finish. Over HTTP, this is the same as `?wait=30s`.
     #[arg(skip)]
@@ -465,8 +465,8 @@ impl JobOptions {
                 return Err(format!(
                     "the maximum retry delay, {}, is shorter than the first delay, {}: \
                      raise backoff-max or lower backoff",
-                    in_words(longest),
-                    in_words(first)
+                    format_ms(longest),
+                    format_ms(first)
                 ));
             }
             (Some(Pause(first)), Some(Pause(longest))) => (first, longest),
@@ -612,7 +612,7 @@ pub(crate) fn json_for_copy(options: &Options) -> Map<String, Value> {
         };
         let value = match value {
             Shown::Flag(is_set) => is_set.into(),
-            Shown::Number(ms) if name.ends_with("_ms") => in_words(ms).into(),
+            Shown::Number(ms) if name.ends_with("_ms") => format_ms(ms).into(),
             Shown::Number(number) => number.into(),
             Shown::Text(text) => text.into(),
             Shown::Tags(tags) => tags.as_slice().iter().map(|tag| tag.as_str()).collect(),
@@ -694,7 +694,7 @@ impl FromStr for Pause {
 
 impl Display for Pause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&in_words(self.0))
+        f.write_str(&format_ms(self.0))
     }
 }
 

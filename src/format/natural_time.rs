@@ -42,7 +42,7 @@ impl NaturalTime {
     pub(super) fn parse(text: &str) -> Result<Self, TimeError> {
         let lower = text.to_ascii_lowercase().replace("a.m.", "am").replace("p.m.", "pm");
         let mut words = lower.split_whitespace().map(|word| word.trim_end_matches(',')).peekable();
-        let mut said = Self::default();
+        let mut parsed = Self::default();
         while let Some(word) = words.next() {
             if let Some((from, to)) = word.split_once('-')
                 && time_of_day(from).zip(time_of_day(to)).is_some_and(|(from, to)| from < to)
@@ -52,22 +52,22 @@ impl NaturalTime {
                 )));
             }
             let half = words.next_if(|next| ["am", "pm"].contains(next)).unwrap_or_default();
-            said.take(&format!("{word}{half}")).ok_or_else(|| TimeError::with(advice(word)))?;
+            parsed.take(&format!("{word}{half}")).ok_or_else(|| TimeError::with(advice(word)))?;
         }
-        let has_date = said.month.is_some();
-        let has_day = has_date || said.weekday.is_some() || said.days_ahead.is_some();
+        let has_date = parsed.month.is_some();
+        let has_day = has_date || parsed.weekday.is_some() || parsed.days_ahead.is_some();
         if has_day && lower.contains("midnight") {
             return Err(TimeError::Advice(
                 "midnight could be the start or the end of that day: write 00:00 or 23:59:59"
                     .into(),
             ));
         }
-        let is_whole = (has_day || said.time.is_some())
-            && has_date == said.day.is_some()
-            && (has_date || said.year.is_none())
-            && !(has_date && said.days_ahead.is_some())
-            && (said.direction.is_none() || said.weekday.is_some());
-        is_whole.then_some(said).ok_or(TimeError::Unrecognized)
+        let is_whole = (has_day || parsed.time.is_some())
+            && has_date == parsed.day.is_some()
+            && (has_date || parsed.year.is_none())
+            && !(has_date && parsed.days_ahead.is_some())
+            && (parsed.direction.is_none() || parsed.weekday.is_some());
+        is_whole.then_some(parsed).ok_or(TimeError::Unrecognized)
     }
 
     fn take(&mut self, word: &str) -> Option<()> {

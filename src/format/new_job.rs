@@ -42,14 +42,14 @@ pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
         let Some((rest, payload)) = split_payload(text) else {
             // If the payload is an object with a syntax error, report that error, not a type error.
             let slip = serde_json::from_slice::<IgnoredAny>(text).err().filter(|_| error.is_data());
-            return Err(wrong(
+            return Err(format_parse_error(
                 text,
                 line,
                 &slip.filter(|_| key_at_fault(text).as_deref() == Some("payload")).unwrap_or(error),
             ));
         };
-        let asked =
-            serde_json::from_str(&rest).map_err(|error| wrong(rest.as_bytes(), line, &error))?;
+        let asked = serde_json::from_str(&rest)
+            .map_err(|error| format_parse_error(rest.as_bytes(), line, &error))?;
         Ok(JobOptions { payload: Some(payload.into()), ..asked })
     })
 }
@@ -146,7 +146,7 @@ pub fn fault(body: &Body) -> Option<String> {
 }
 
 /// Formats a parse error with its position.
-fn wrong(text: &[u8], first_line: u64, error: &serde_json::Error) -> String {
+fn format_parse_error(text: &[u8], first_line: u64, error: &serde_json::Error) -> String {
     let why = error.to_string();
     // Serde's line number is meaningless when each line is parsed separately.
     let why = why.split(" at line ").next().unwrap_or_default();

@@ -28,31 +28,32 @@ fn from_words(text: &str) -> Option<String> {
     if let Some(length) = lower.strip_prefix("every ")
         && let Ok(ms) = duration::parse_ms(length)
     {
-        return Some(format!("@every {}", duration::in_words(ms)));
+        return Some(format!("@every {}", duration::format_ms(ms)));
     }
     let rest =
         ["every day ", "daily ", "every ", ""].iter().find_map(|lead| lower.strip_prefix(lead))?;
-    let mut said = NaturalTime::parse(rest).ok()?;
-    let (time, weekday) = (said.time.take()?, said.weekday.take());
+    let mut parsed = NaturalTime::parse(rest).ok()?;
+    let (time, weekday) = (parsed.time.take()?, parsed.weekday.take());
     let weekday = match weekday {
         Some(day) => WEEKDAYS.get(usize::try_from(day.to_sunday_zero_offset()).ok()?)?.get(..3)?,
         None => "*",
     };
     let second = if time.second() == 0 { String::new() } else { format!("{} ", time.second()) };
-    (said == NaturalTime::default())
+    (parsed == NaturalTime::default())
         .then(|| format!("{second}{} {} * * {weekday}", time.minute(), time.hour()))
 }
 
 /// Suggests a fix for common mistakes, such as a pasted crontab line.
 fn advice(text: &str) -> Option<String> {
     if let Ok(ms) = duration::parse_ms(text) {
-        return Some(format!("that is a duration: write '@every {}'", duration::in_words(ms)));
+        return Some(format!("that is a duration: write '@every {}'", duration::format_ms(ms)));
     }
-    if let Ok(said) = NaturalTime::parse(text) {
-        let is_once = said.days_ahead.is_some() || said.year.is_some() || said.direction.is_some();
+    if let Ok(parsed) = NaturalTime::parse(text) {
+        let is_once =
+            parsed.days_ahead.is_some() || parsed.year.is_some() || parsed.direction.is_some();
         let once = is_once
             .then(|| format!("that time does not repeat: use raftq submit --at {}", quote(text)));
-        return once.or(said.zone.map(|_| "remove the zone, and pass it with --tz".into()));
+        return once.or(parsed.zone.map(|_| "remove the zone, and pass it with --tz".into()));
     }
     let words: Vec<&str> = text.split_whitespace().collect();
     let (first, rest) = words.split_first()?;

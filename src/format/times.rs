@@ -112,15 +112,15 @@ fn read(
         return millis(at).ok_or_else(|| wrong(TimeError::Unrecognized));
     }
     let at = match (NaturalTime::parse(text), text.parse::<DateTime>()) {
-        (Ok(said), _) => {
-            find(&said, now, way, &said.zone.clone().map_or_else(zone, Ok)?).map_err(wrong)?
+        (Ok(parsed), _) => {
+            find(&parsed, now, way, &parsed.zone.clone().map_or_else(zone, Ok)?).map_err(wrong)?
         }
         // A local time with fractional seconds, as programs print it.
         (Err(_), Ok(local)) if text.contains('.') => {
             zone()?.to_timestamp(local).map_err(|_too_far| wrong(TimeError::Unrecognized))?
         }
         (Err(TimeError::Unrecognized), _) => {
-            return Err(wrong(TimeError::with(for_a_number(text))));
+            return Err(wrong(TimeError::with(suggest_for_number(text))));
         }
         (Err(advice), _) => return Err(wrong(advice)),
     };
@@ -145,7 +145,7 @@ fn from_now(text: &str, now: Millis) -> Option<Result<Millis, String>> {
 }
 
 /// Suggests how to write a duration or a Unix timestamp as a time.
-fn for_a_number(text: &str) -> Option<String> {
+fn suggest_for_number(text: &str) -> Option<String> {
     if text.len() == EPOCH_DIGITS && values::number(text).is_ok() {
         return Some(format!("for seconds since 1970 write @{text}"));
     }
@@ -155,35 +155,35 @@ fn for_a_number(text: &str) -> Option<String> {
 }
 
 fn find(
-    said: &NaturalTime,
+    parsed: &NaturalTime,
     now: Millis,
     way: Direction,
     zone: &TimeZone,
 ) -> Result<Timestamp, TimeError> {
     let now = timestamp(now).ok_or(TimeError::Unrecognized)?;
     let today = zone.to_datetime(now).date();
-    let on = |date: Date| zone.to_timestamp(date.to_datetime(said.time.unwrap_or_default())).ok();
+    let on = |date: Date| zone.to_timestamp(date.to_datetime(parsed.time.unwrap_or_default())).ok();
     let in_days = |days: i32| today.checked_add(days.days()).ok();
-    let date = match (said.year, said.month.zip(said.day), said.days_ahead) {
+    let date = match (parsed.year, parsed.month.zip(parsed.day), parsed.days_ahead) {
         (Some(year), Some((month, day)), _) => Date::new(year, month, day).ok(),
         (.., Some(days)) => in_days(days),
         (_, of_year, None) => {
-            let step = said.direction.unwrap_or(if way == Direction::Ahead { 1 } else { -1 });
+            let step = parsed.direction.unwrap_or(if way == Direction::Ahead { 1 } else { -1 });
             let fits = |date: &Date| match of_year {
                 Some(of_year) => of_year == (date.month(), date.day()),
-                None => said.weekday.is_none_or(|weekday| weekday == date.weekday()),
+                None => parsed.weekday.is_none_or(|weekday| weekday == date.weekday()),
             };
             // If the day and month match today's date, the input means today rather than next year.
             // `next monday` never means today.
             let is_on_the_way = |date: &Date| {
                 of_year.is_some() || on(*date).is_some_and(|at| (at > now) == (step > 0))
             };
-            let days = i32::from(said.direction.is_some())..=DAYS_MAX;
+            let days = i32::from(parsed.direction.is_some())..=DAYS_MAX;
             days.filter_map(|days| in_days(days * step)).filter(fits).find(is_on_the_way)
         }
     };
     let date = date.ok_or(TimeError::Unrecognized)?;
-    if said.weekday.is_some_and(|weekday| weekday != date.weekday()) {
+    if parsed.weekday.is_some_and(|weekday| weekday != date.weekday()) {
         return Err(TimeError::Advice(format!(
             "{date} is a {}: correct the date or the weekday",
             date.strftime("%A")

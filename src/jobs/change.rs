@@ -274,7 +274,7 @@ impl Change {
         size_of::<Self>()
             + error.as_ref().map_or(0, |error| error.len())
             + rule.as_ref().map_or(0, |_| size_of::<QueueChange>())
-            + progress.as_ref().map_or(0, |said| size_of::<Said>() + said.note.len())
+            + progress.as_ref().map_or(0, |report| size_of::<Said>() + report.note.len())
             + cron.as_ref().map_or(0, |cron| size_of::<OfCron>() + cron.name.as_str().len())
             + by.as_ref().map_or(0, |by| by.len())
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::types::{CronName, Index, Millis};
 
 /// A change of the state machine's clocks.
@@ -18,7 +18,7 @@ impl ClockChange {
     pub(crate) fn in_words(self) -> String {
         match self {
             Self::Offset(ms) => format!("wall time is log time {ms:+} ms"),
-            Self::KeepJobs(ms) => format!("no job is purged for its age for {}", in_words(ms)),
+            Self::KeepJobs(ms) => format!("no job is purged for its age for {}", format_ms(ms)),
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::clock_change::{ClockChange, CronMove};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{NewJob, Serves, Status};
@@ -190,7 +190,7 @@ impl Command {
     /// Returns whether the log records who issued this command. Submits and reports have no author,
     /// because one entry can combine requests from several callers.
     #[cfg(feature = "server")]
-    pub(crate) fn names_its_author(&self) -> bool {
+    pub(crate) fn records_author(&self) -> bool {
         match self {
             Self::RegisterWorker(_)
             | Self::RegisterProcess(..)
@@ -329,7 +329,7 @@ impl Command {
             | Self::RestartJob(ids, _)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
             Self::WriteCheckpoints(writes) => describe_list(writes, |write| write.job),
-            Self::ExtendAttempt(it) => format!("{} by {}", it.job, in_words(it.total_ms)),
+            Self::ExtendAttempt(it) => format!("{} by {}", it.job, format_ms(it.total_ms)),
             Self::ExpireAttempts(attempts) => describe_list(attempts, |(job, _)| job),
             Self::MarkDraining(workers) => describe_list(workers, |(worker, ..)| worker),
             Self::ChangeGroupRules(queue, change) => format!("{queue}: {}", change.in_words()),
@@ -355,7 +355,7 @@ impl Command {
             // The specification has one name for all registrations.
             Self::RegisterProcess(it, _) => return Self::RegisterWorker(it.clone()).summary(),
             Self::GrowLeases(leases) => {
-                describe_list(leases, |(job, _, ms)| format!("{job} to {}", in_words(*ms)))
+                describe_list(leases, |(job, _, ms)| format!("{job} to {}", format_ms(*ms)))
             }
             Self::ExpireLeases(attempts) => describe_list(attempts, |(job, _)| job),
             Self::ForgetWorker(worker) => worker.to_string(),
@@ -409,7 +409,7 @@ fn describe_change(change: &QueueChange) -> String {
         QueueChange::Retain(None) => "default retention".into(),
         QueueChange::Retain(Some(rule)) => format!("keep {}", rule.in_words()),
         QueueChange::Rate(Some(rate)) => {
-            format!("at most {} in {}", rate.count, in_words(rate.per_ms))
+            format!("at most {} in {}", rate.count, format_ms(rate.per_ms))
         }
     }
 }

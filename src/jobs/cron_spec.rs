@@ -140,7 +140,7 @@ impl Spec {
 
 impl Fields {
     /// Returns whether any selected month contains a selected day.
-    fn has_a_day(&self) -> bool {
+    fn has_valid_day(&self) -> bool {
         self.last_day
             || (1u64..).zip(MONTH_DAYS).any(|(month, length)| {
                 self.months >> month & 1 == 1 && (1..=length).any(|day| self.days >> day & 1 == 1)
@@ -252,7 +252,7 @@ impl Reader {
             either_day: !day.starts_with('*') && !weekday.starts_with('*'),
             each_hour: hour.starts_with('*'),
         };
-        if fields.either_day || fields.has_a_day() {
+        if fields.either_day || fields.has_valid_day() {
             Ok(Spec::Fields(fields))
         } else {
             Err(SpecError::Never)

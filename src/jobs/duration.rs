@@ -126,7 +126,7 @@ fn advice(text: &str) -> Option<String> {
 }
 
 /// Formats a duration in the largest unit that represents it exactly.
-pub(crate) fn in_words(ms: u64) -> String {
+pub(crate) fn format_ms(ms: u64) -> String {
     const UNITS: [(u64, &str); 4] =
         [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
     let unit = UNITS.into_iter().find(|(unit, _)| ms >= *unit && ms.is_multiple_of(*unit));
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn durations_use_the_largest_exact_unit() {
-        let words = [90_000, 60_000, 1500, 7_200_000, 86_400_000, 0].map(in_words);
+        let words = [90_000, 60_000, 1500, 7_200_000, 86_400_000, 0].map(format_ms);
         assert_eq!(words, ["90s", "1m", "1500ms", "2h", "1d", "0ms"]);
     }
 }

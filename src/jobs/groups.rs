@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate};
@@ -55,7 +55,7 @@ impl GroupRules {
         let words = [
             self.limit.map(|limit| format!("limit={limit}")),
             self.ordered.then(|| "ordered".to_owned()),
-            self.rate.map(|rate| format!("rate={}/{}", rate.count, in_words(rate.per_ms))),
+            self.rate.map(|rate| format!("rate={}/{}", rate.count, format_ms(rate.per_ms))),
         ];
         let words = words.into_iter().flatten().collect::<Vec<_>>().join(",");
         match (queue_rules.as_str(), words.as_str()) {
@@ -100,7 +100,7 @@ impl GroupRuleChange {
             Self::OrderedLimit(limit) => format!("limit {limit} per group, ordered"),
             Self::Rate(None) => "no rate per group".into(),
             Self::Rate(Some(rate)) => {
-                format!("rate {}/{} per group", rate.count, in_words(rate.per_ms))
+                format!("rate {}/{} per group", rate.count, format_ms(rate.per_ms))
             }
         }
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::resources::Resources;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
@@ -71,7 +71,7 @@ impl fmt::Display for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Auto => f.write_str("auto"),
-            Self::Fixed(ms) => f.write_str(&in_words(*ms)),
+            Self::Fixed(ms) => f.write_str(&format_ms(*ms)),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::StatusUpdate;
 use crate::jobs::resources::Usage;
 use crate::types::{Fence, JobId, Level};
@@ -48,8 +48,8 @@ impl NextStep {
             }
             (false, Some(ms), _) if ms > RETRY_AFTER_MS_MAX => Err(format!(
                 "cannot retry after {}: the maximum is {}",
-                in_words(ms),
-                in_words(RETRY_AFTER_MS_MAX)
+                format_ms(ms),
+                format_ms(RETRY_AFTER_MS_MAX)
             )),
             (true, None, false) => Ok(Self::Final),
             (false, None, false) => Ok(Self::Usual),

@@ -31,7 +31,7 @@ pub(crate) fn keep_output_fault(bytes: u64) -> Option<String> {
 }
 
 /// Formats an output limit for a message.
-pub(crate) fn limit_in_words(bytes: usize) -> String {
+pub(crate) fn format_limit(bytes: usize) -> String {
     match bytes {
         KEEP_OUTPUT_BYTES_MAX => "1 MiB".into(),
         _ if bytes.is_multiple_of(1 << 10) => format!("{} KiB", bytes >> 10),

@@ -80,9 +80,9 @@ impl Retain {
     pub fn in_words(&self) -> String {
         let words = [
             self.count.map(|count| format!("count={count}")),
-            self.age_ms.map(|age| format!("age={}", duration::in_words(age))),
+            self.age_ms.map(|age| format!("age={}", duration::format_ms(age))),
             self.dead_count.map(|count| format!("dead-count={count}")),
-            self.dead_age_ms.map(|age| format!("dead-age={}", duration::in_words(age))),
+            self.dead_age_ms.map(|age| format!("dead-age={}", duration::format_ms(age))),
         ];
         words.into_iter().flatten().collect::<Vec<_>>().join(",")
     }

@@ -60,7 +60,7 @@ impl IdPart {
     const TIME_DIGITS: usize = 12;
 
     /// This many random digits identify a job uniquely, even among purged jobs.
-    const SURE_DIGITS: usize = 8;
+    const UNIQUE_DIGITS: usize = 8;
 
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
@@ -81,8 +81,8 @@ impl IdPart {
     /// purged.
     #[must_use]
     pub fn surely_means(self, id: JobId) -> bool {
-        self.ends(id) && self.digits >= Self::SURE_DIGITS
-            || self.begins(id) && self.digits >= Self::TIME_DIGITS + Self::SURE_DIGITS
+        self.ends(id) && self.digits >= Self::UNIQUE_DIGITS
+            || self.begins(id) && self.digits >= Self::TIME_DIGITS + Self::UNIQUE_DIGITS
     }
 
     fn begins(self, id: JobId) -> bool {

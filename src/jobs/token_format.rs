@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 
 use crate::jobs::access::{Secret, TOKEN_ID_CHARS, TokenId};
 
-const BEGINNING: &str = "rq_";
+const TOKEN_PREFIX: &str = "rq_";
 
 /// Length of the secret part: 256 random bits.
 const SECRET_CHARS: usize = 43;
@@ -23,7 +23,7 @@ const ID_LETTERS: u8 = 36;
 
 /// Generates a token.
 pub fn make(mut random: impl FnMut() -> u8) -> Secret {
-    let mut text = String::from(BEGINNING);
+    let mut text = String::from(TOKEN_PREFIX);
     let mut letter = |count: u8| loop {
         // Rejection sampling avoids modulo bias.
         let byte = random();
@@ -40,7 +40,7 @@ pub fn make(mut random: impl FnMut() -> u8) -> Secret {
 
 /// Builds a well-formed token whose secret part encodes two numbers.
 pub(crate) fn from_numbers(id: &str, numbers: [u128; 2]) -> Secret {
-    let mut text = format!("{BEGINNING}{id}_");
+    let mut text = format!("{TOKEN_PREFIX}{id}_");
     for (mut number, digits) in numbers.into_iter().zip([NUMBER_CHARS, SECRET_CHARS - NUMBER_CHARS])
     {
         for _ in 0..digits {
@@ -75,7 +75,7 @@ fn sum(text: &str) -> [char; SUM_CHARS] {
 pub fn fault(secret: &Secret) -> Option<&'static str> {
     let text = secret.expose();
     let is_form = id(secret).is_some()
-        && text.len() == BEGINNING.len() + TOKEN_ID_CHARS + 1 + SECRET_CHARS + SUM_CHARS;
+        && text.len() == TOKEN_PREFIX.len() + TOKEN_ID_CHARS + 1 + SECRET_CHARS + SUM_CHARS;
     let Some((before, written)) = text.split_at_checked(text.len().saturating_sub(SUM_CHARS))
     else {
         return Some("not a token: expected 61 characters starting with rq_");
@@ -92,7 +92,7 @@ pub fn fault(secret: &Secret) -> Option<&'static str> {
 /// Returns the public part of a token, or `None` if it is malformed.
 #[must_use]
 pub fn id(secret: &Secret) -> Option<TokenId> {
-    let rest = secret.expose().strip_prefix(BEGINNING)?;
+    let rest = secret.expose().strip_prefix(TOKEN_PREFIX)?;
     rest.split_once('_')?.0.parse().ok()
 }
 

@@ -34,24 +34,24 @@ const FREE_BYTES: usize = 24;
 const FIRST_ELEMENTS: usize = 8;
 
 /// Maximum length of an error message, which may quote a value of any length.
-const COMPLAINT_BYTES_MAX: usize = 512;
+const ERROR_BYTES_MAX: usize = 512;
 
 impl de::Error for PackError {
     fn custom<T: std::fmt::Display>(text: T) -> Self {
-        let mut complaint = BoundedMessage(String::new());
-        if write!(complaint, "{text}").is_err() {
-            complaint.0.push_str("...");
+        let mut message = BoundedMessage(String::new());
+        if write!(message, "{text}").is_err() {
+            message.0.push_str("...");
         }
-        Self::Mismatch(complaint.0)
+        Self::Mismatch(message.0)
     }
 }
 
-/// A writer that fails when its output exceeds [`COMPLAINT_BYTES_MAX`].
+/// A writer that fails when its output exceeds [`ERROR_BYTES_MAX`].
 struct BoundedMessage(String);
 
 impl Write for BoundedMessage {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
-        let room = COMPLAINT_BYTES_MAX.saturating_sub(self.0.len());
+        let room = ERROR_BYTES_MAX.saturating_sub(self.0.len());
         let fits = text.get(..text.floor_char_boundary(room)).unwrap_or_default();
         self.0.push_str(fits);
         if fits.len() < text.len() { Err(std::fmt::Error) } else { Ok(()) }
@@ -177,9 +177,10 @@ impl<'de> Unpacker<'de> {
         &mut self,
         visitor: V,
         left: usize,
-        held: Held,
+        destination: Destination,
     ) -> Result<V::Value, PackError> {
-        let mut elements = Elements { unpacker: self, left, held, is_grown: Cell::new(false) };
+        let mut elements =
+            Elements { unpacker: self, left, destination, is_grown: Cell::new(false) };
         let value = visitor.visit_seq(&mut elements)?;
         elements.finish()?;
         Ok(value)
@@ -187,14 +188,15 @@ impl<'de> Unpacker<'de> {
 
     fn pairs<V: Visitor<'de>>(&mut self, visitor: V, left: usize) -> Result<V::Value, PackError> {
         let is_grown = Cell::new(false);
-        let mut elements = Elements { unpacker: self, left, held: Held::Fields, is_grown };
+        let mut elements =
+            Elements { unpacker: self, left, destination: Destination::Fields, is_grown };
         let value = visitor.visit_map(&mut elements)?;
         elements.finish()?;
         Ok(value)
     }
 
     /// Charges `count` elements to the allowance before any memory is reserved for them.
-    fn pay(&mut self, count: usize, element_bytes: usize) -> Result<(), PackError> {
+    fn charge(&mut self, count: usize, element_bytes: usize) -> Result<(), PackError> {
         let wanted = count.saturating_mul(element_bytes);
         self.allowance = self.allowance.checked_sub(wanted).ok_or_else(|| {
             PackError::Mismatch(format!(
@@ -216,7 +218,7 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
             Token::Negative(number) => visitor.visit_i64(number),
             Token::Text(text) => visitor.visit_borrowed_str(text),
             Token::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
-            Token::Array(left) => self.sequence(visitor, left, Held::List),
+            Token::Array(left) => self.sequence(visitor, left, Destination::List),
             Token::Map(left) => self.pairs(visitor, left),
         }
     }
@@ -270,7 +272,9 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
             return self.pairs(visitor, left);
         }
         match (token, self.structs) {
-            (Token::Array(left), Structs::Either) => self.sequence(visitor, left, Held::Fields),
+            (Token::Array(left), Structs::Either) => {
+                self.sequence(visitor, left, Destination::Fields)
+            }
             (token, _) => Err(mismatch("a map", token)),
         }
     }
@@ -281,7 +285,7 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
         visitor: V,
     ) -> Result<V::Value, PackError> {
         let left = self.reader.array_head()?;
-        self.sequence(visitor, left, Held::Fields)
+        self.sequence(visitor, left, Destination::Fields)
     }
 
     /// A unit variant is a string. Any other variant is a map with one entry.
@@ -315,13 +319,13 @@ impl<'de> Deserializer<'de> for &mut Unpacker<'de> {
 
 /// The destination of an array's elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Held {
+enum Destination {
     /// The fields of a struct or tuple, which need no allocation.
     Fields,
     /// A list that has not been charged to the allowance yet.
     List,
     /// A list that was charged to the allowance, so it may preallocate all its elements.
-    Paid,
+    Charged,
     /// A list of small elements, which is not charged and grows as they arrive.
     Free,
 }
@@ -330,7 +334,7 @@ enum Held {
 struct Elements<'a, 'de> {
     unpacker: &'a mut Unpacker<'de>,
     left: usize,
-    held: Held,
+    destination: Destination,
     /// The visitor got a capped size hint, so the list will grow by doubling.
     is_grown: Cell<bool>,
 }
@@ -363,18 +367,19 @@ impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
         if !self.next() {
             return Ok(None);
         }
-        if self.held == Held::List {
+        if self.destination == Destination::List {
             let bytes = size_of::<T::Value>();
-            self.held = if bytes > FREE_BYTES { Held::Paid } else { Held::Free };
-            if self.held == Held::Paid {
-                self.unpacker.pay(count, if self.is_grown.get() { 2 * bytes } else { bytes })?;
+            self.destination =
+                if bytes > FREE_BYTES { Destination::Charged } else { Destination::Free };
+            if self.destination == Destination::Charged {
+                self.unpacker.charge(count, if self.is_grown.get() { 2 * bytes } else { bytes })?;
             }
         }
         seed.deserialize(&mut *self.unpacker).map(Some)
     }
 
     fn size_hint(&self) -> Option<usize> {
-        if matches!(self.held, Held::Fields | Held::Paid) {
+        if matches!(self.destination, Destination::Fields | Destination::Charged) {
             return Some(self.left);
         }
         self.is_grown.set(true);

@@ -31,14 +31,14 @@ pub(super) struct FirstByte {
 
 /// Tracks the connections that have been silent for at least [`TYPING_DELAY`].
 #[derive(Debug)]
-pub(super) struct Silent {
+pub(super) struct SilentConnections {
     places: Places,
     /// Number of connections that found no free slot. When this number changes, the waiting
     /// connections time out.
     overflows: AtomicU64,
 }
 
-impl Silent {
+impl SilentConnections {
     pub(super) fn new() -> Self {
         Self { places: Places::new(SILENT_KEPT_MAX), overflows: AtomicU64::new(0) }
     }

@@ -50,7 +50,7 @@ pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Re
             ..precondition(text)
         });
     }
-    judge(hello, config, view).map_err(|reject| Reject { log, ..reject })
+    check_hello(hello, config, view).map_err(|reject| Reject { log, ..reject })
 }
 
 /// Returns the caller's retirement record, if the caller has left this cluster. The record must
@@ -84,7 +84,7 @@ impl Other {
     }
 }
 
-fn judge(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
+fn check_hello(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
     let version = hello.version().ok_or_else(|| {
         precondition(format!(
             "this node speaks protocol version {VERSION}, but the caller speaks {} to {}: \
@@ -428,8 +428,11 @@ mod tests {
         let mut hello = from_node_2();
         assert!(check(&hello, &config(), &risen).is_ok());
         hello.peer.as_mut().expect("it is a node's").level_max = Level::FIRST;
-        let told = refusal(&hello, &risen);
-        assert!(told.contains("node 2 runs an older raftq") && told.contains("level 2"), "{told}");
+        let error_text = refusal(&hello, &risen);
+        assert!(
+            error_text.contains("node 2 runs an older raftq") && error_text.contains("level 2"),
+            "{error_text}"
+        );
         let entry = Entry::Raft { node: NodeId(1), dir: DirId([1; 16]) };
         let guest = Guest { version: VERSION, entry, agent: String::new() };
         let theirs = Welcome {
@@ -438,8 +441,9 @@ mod tests {
             level_max: Level::FIRST,
             ..welcome(&config(), &view(ClusterId([9; 16]), None), &guest)
         };
-        let told = check_welcome(&theirs, NodeId(2), &config(), &risen).expect_err("it is older");
-        assert!(told.contains("node 2 runs an older raftq"), "{told}");
+        let error_text =
+            check_welcome(&theirs, NodeId(2), &config(), &risen).expect_err("it is older");
+        assert!(error_text.contains("node 2 runs an older raftq"), "{error_text}");
     }
 
     #[test]

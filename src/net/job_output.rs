@@ -42,7 +42,7 @@ enum Place {
     /// This node runs it.
     Here(Fence),
     /// The job is running on the node at this address.
-    There(String),
+    Remote(String),
     /// The job is running on an external worker.
     Own,
 }
@@ -108,7 +108,7 @@ impl<'a> Reading<'a> {
     async fn run(self) -> Result<Output, Refusal> {
         // The node that runs the attempt can continue a read without a leader.
         if let Some(fence) = self.asked.fence.filter(|_| !self.asked.over)
-            && let Some(output) = self.look(fence, self.asked.from).await?
+            && let Some(output) = self.read_local(fence, self.asked.from).await?
         {
             return Ok(output);
         }
@@ -133,8 +133,8 @@ impl<'a> Reading<'a> {
             match &place {
                 Place::Ended if has_log && is_asked => return Ok(self.result(&job)),
                 Place::Ended => return Ok(self.kept(&job)),
-                Place::There(_) if is_read => {}
-                Place::There(_) => return Ok(Self::shown(&job, &place)),
+                Place::Remote(_) if is_read => {}
+                Place::Remote(_) => return Ok(Self::shown(&job, &place)),
                 Place::Own if is_read => {}
                 Place::Own if matches!(relayed, Relayed::NotRunning) => {
                     pause = pause.min(step);
@@ -144,7 +144,7 @@ impl<'a> Reading<'a> {
                 Place::Own => pause = pause.min(WORKER_RECHECK),
                 Place::Here(fence) if !is_read => {
                     let from = if is_asked { self.asked.from } else { 0 };
-                    if let Some(output) = self.look(*fence, from).await? {
+                    if let Some(output) = self.read_local(*fence, from).await? {
                         return Ok(output);
                     }
                     // The command is about to start, or its result is not committed yet.
@@ -176,7 +176,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Reads from the built-in worker. Returns `None` if the worker is not running this attempt.
-    async fn look(&self, fence: Fence, from: u64) -> Result<Option<Output>, Refusal> {
+    async fn read_local(&self, fence: Fence, from: u64) -> Result<Option<Output>, Refusal> {
         let Some(outputs) = &self.ctx.shared.outputs else { return Ok(None) };
         let look = |wait| outputs.look(self.asked.id, fence, from, wait);
         let mut printed = look(self.left()).await;
@@ -294,7 +294,7 @@ impl<'a> Reading<'a> {
         let node = view.configuration.members().find(|member| runs_it(member.id));
         match node {
             Some(node) if node.id == view.node => Place::Here(fence),
-            Some(node) => Place::There(node.addr.to_owned()),
+            Some(node) => Place::Remote(node.addr.to_owned()),
             None => Place::Own,
         }
     }
@@ -304,7 +304,7 @@ impl<'a> Reading<'a> {
         let (source, addr) = match place {
             Place::Ended | Place::Waits => (Source::None, None),
             Place::Here(_) => (Source::Live, None),
-            Place::There(addr) => (Source::Elsewhere, Some(addr.clone())),
+            Place::Remote(addr) => (Source::Elsewhere, Some(addr.clone())),
             Place::Own => (Source::Later, None),
         };
         Output {

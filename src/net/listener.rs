@@ -16,7 +16,7 @@ use crate::net::bulk::receiving;
 use crate::net::connection;
 use crate::net::connection::{Greeted, within};
 use crate::net::executors::{HANDSHAKES, HTTP};
-use crate::net::first_byte::{FirstByte, Silent};
+use crate::net::first_byte::{FirstByte, SilentConnections};
 use crate::net::handshake::Entry;
 use crate::net::inbox::PeerEvent;
 use crate::net::peer::incoming;
@@ -42,7 +42,7 @@ const ACCEPTS_PER_YIELD: u32 = 64;
 /// `alive`.
 pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
     let draining = ctx.stop.draining();
-    let silent = Arc::new(Silent::new());
+    let silent = Arc::new(SilentConnections::new());
     let mut arrivals = Arrivals::since(Epoch::current());
     for count in (1..=ACCEPTS_PER_YIELD).cycle() {
         if count == ACCEPTS_PER_YIELD {
@@ -73,7 +73,7 @@ fn admit(
     ctx: &Arc<Ctx>,
     stream: TcpStream,
     since: Epoch,
-    silent: &Arc<Silent>,
+    silent: &Arc<SilentConnections>,
     alive: &Sender<()>,
 ) {
     let Some(place) = ctx.connections.take() else {
@@ -95,7 +95,13 @@ fn admit(
     });
 }
 
-async fn serve(ctx: &Arc<Ctx>, stream: TcpStream, since: Epoch, silent: &Silent, place: &Place) {
+async fn serve(
+    ctx: &Arc<Ctx>,
+    stream: TcpStream,
+    since: Epoch,
+    silent: &SilentConnections,
+    place: &Place,
+) {
     let is_reserved = place.ordinal > ctx.config.connections_max;
     let stream = Stream::from(stream);
     let first = first_byte(ctx, &stream, since, silent, is_reserved).await;
@@ -115,7 +121,7 @@ async fn serve_encrypted(
     tls: &Tls,
     plain: Stream,
     since: Epoch,
-    silent: &Silent,
+    silent: &SilentConnections,
     is_reserved: bool,
 ) {
     let version = tls.ca_version();
@@ -197,7 +203,7 @@ async fn first_byte(
     ctx: &Ctx,
     stream: &Stream,
     since: Epoch,
-    silent: &Silent,
+    silent: &SilentConnections,
     is_reserved: bool,
 ) -> Option<(FirstByte, Epoch)> {
     let patience = &ctx.config.patience;

@@ -78,7 +78,7 @@ async fn serve(listener: UnixListener, node: SocketAddr) {
         match arrivals.wait(|| listener.accept()).await {
             (Ok((caller, _)), since) => {
                 // Another user may have connected between `bind` and `chmod`.
-                if is_ours(&caller) && Arc::strong_count(&places) <= CONNECTIONS_MAX {
+                if is_trusted_caller(&caller) && Arc::strong_count(&places) <= CONNECTIONS_MAX {
                     let place = Arc::clone(&places);
                     tasks::spawn(async move {
                         if let Err(error) = relay(&caller, since, node).await {
@@ -96,7 +96,7 @@ async fn serve(listener: UnixListener, node: SocketAddr) {
     }
 }
 
-fn is_ours(caller: &UnixStream) -> bool {
+fn is_trusted_caller(caller: &UnixStream) -> bool {
     let user = socket_peercred(caller).map(|credentials| credentials.uid);
     user.is_ok_and(|user| user.is_root() || user == geteuid())
 }

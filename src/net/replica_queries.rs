@@ -25,9 +25,9 @@ pub async fn reply(ctx: &Ctx, request: Request, wait: Duration) -> Result<Reply,
         Answer::Reply(reply) => reply,
         Answer::Changes(slice) => slice.reply(),
         Answer::Image { image, request } => {
-            working(ctx.images.of(&request), move || image.answer(&request)).await?
+            run_with_permit(ctx.images.of(&request), move || image.answer(&request)).await?
         }
-        Answer::Look(_) => return Err(misplaced()),
+        Answer::Look(_) => return Err(unexpected_reply()),
     };
     if let Reply::Refused(refusal) = reply { Err(refusal) } else { Ok(reply) }
 }
@@ -43,7 +43,7 @@ pub async fn queue<T: Send + 'static>(
     read: impl FnOnce(&Machine) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
     let image = image(ctx, consistency).await?;
-    working(&ctx.images.lists, move || read(&image.machine())).await
+    run_with_permit(&ctx.images.lists, move || read(&image.machine())).await
 }
 
 /// Reads this node's local view on a blocking thread.
@@ -52,11 +52,11 @@ pub async fn look<T: Send + 'static>(
     read: impl FnOnce(&Look) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
     let look = local_view(ctx).await?;
-    working(&ctx.images.lists, move || read(&look)).await
+    run_with_permit(&ctx.images.lists, move || read(&look)).await
 }
 
 /// Waits for a permit to read an image, then runs `work` on a blocking thread.
-async fn working<T: Send + 'static>(
+async fn run_with_permit<T: Send + 'static>(
     images: &Images,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
@@ -70,8 +70,8 @@ async fn working<T: Send + 'static>(
     Ok(done.await)
 }
 
-// `queue`, `look` and `working` are compiled for each of their dozens of callers. The next three
-// functions hold the parts that are not generic.
+// `queue`, `look` and `run_with_permit` are compiled for each of their dozens of callers. The next
+// three functions hold the parts that are not generic.
 
 async fn image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusal> {
     // `ListWorkers` always returns an image, which contains the whole queue.
@@ -81,14 +81,14 @@ async fn image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusa
     match answer(ctx, Duration::ZERO, |reply| Ask::Request { request, reply, arrived }).await? {
         Answer::Image { image, .. } => Ok(image),
         Answer::Reply(Reply::Refused(refusal)) => Err(refusal),
-        Answer::Reply(_) | Answer::Changes(_) | Answer::Look(_) => Err(misplaced()),
+        Answer::Reply(_) | Answer::Changes(_) | Answer::Look(_) => Err(unexpected_reply()),
     }
 }
 
 async fn local_view(ctx: &Ctx) -> Result<Box<Look>, Refusal> {
     match answer(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
         Answer::Look(look) => Ok(look),
-        Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => Err(misplaced()),
+        Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => Err(unexpected_reply()),
     }
 }
 
@@ -116,6 +116,6 @@ async fn answer(
     }
 }
 
-fn misplaced() -> Refusal {
+fn unexpected_reply() -> Refusal {
     Refusal::internal("unexpected response from the Raft thread")
 }

@@ -202,8 +202,8 @@ impl Config {
     /// # Errors
     /// Fails if the only known address is a wildcard listen address.
     pub fn advertised(&self, recorded: Option<&str>) -> Result<String, String> {
-        if let Some(said) = self.advertise.as_ref().or(self.own_peer()) {
-            return Ok(said.clone());
+        if let Some(configured) = self.advertise.as_ref().or(self.own_peer()) {
+            return Ok(configured.clone());
         }
         let listens = resolve(&self.listen)?;
         if let Some(all) = listens.iter().find(|address| address.ip().is_unspecified()) {
@@ -381,8 +381,8 @@ mod tests {
         assert!(all.advertised(None).unwrap_err().contains("--advertise HOST:7102"));
         let founder = config(&[(1, "queue-b:7101")]);
         assert_eq!(founder.advertised(Some("queue-a:7101")).unwrap(), "queue-b:7101");
-        let told = Config { advertise: Some("queue-c:1".into()), ..founder };
-        assert_eq!(told.advertised(Some("queue-a:7101")).unwrap(), "queue-c:1");
+        let advertising = Config { advertise: Some("queue-c:1".into()), ..founder };
+        assert_eq!(advertising.advertised(Some("queue-a:7101")).unwrap(), "queue-c:1");
     }
 
     #[test]

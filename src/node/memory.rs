@@ -42,7 +42,7 @@ const HISTORY_PART: u64 = 32;
 const SEGMENT_PART: u64 = 32;
 
 /// Minimum size of a log file, because each new file costs a directory sync.
-const SEGMENT_BYTES_LEAST: u64 = 1 << 20;
+const SEGMENT_BYTES_FLOOR: u64 = 1 << 20;
 
 /// Maximum number of nested cgroups to read, so that a sample stays cheap.
 const GROUPS_MAX: usize = 16;
@@ -151,7 +151,8 @@ impl Lookout {
         };
         let limit_bytes = RESOURCE_LIMITS.into_iter().filter_map(soft_limit).min()?;
         let status = fs::read_to_string(self.root.join("proc/self/status")).ok()?;
-        let used_kib = figure(&status, "RssAnon:")? + figure(&status, "VmSwap:").unwrap_or(0);
+        let used_kib =
+            read_number(&status, "RssAnon:")? + read_number(&status, "VmSwap:").unwrap_or(0);
         let usable = limit_bytes - limit_bytes / UNTOUCHED_PART;
         let free_bytes = usable.saturating_sub(used_kib.saturating_mul(1024));
         Some(Memory { limit_bytes, free_bytes, bound: Bound::Machine })
@@ -159,7 +160,7 @@ impl Lookout {
 
     fn machine(&self) -> Option<Memory> {
         let text = fs::read_to_string(self.root.join("proc/meminfo")).ok()?;
-        let bytes = |name| Some(figure(&text, name)?.saturating_mul(1024));
+        let bytes = |name| Some(read_number(&text, name)?.saturating_mul(1024));
         Some(Memory {
             limit_bytes: bytes("MemTotal:")?,
             free_bytes: bytes("MemAvailable:")?,
@@ -200,7 +201,7 @@ pub(super) struct DiskSample {
     pub(super) lacks_inodes: bool,
 }
 
-pub(super) fn look_at_disk(directory: &Path) -> Option<DiskSample> {
+pub(super) fn measure_disk(directory: &Path) -> Option<DiskSample> {
     let found = FreeSpace::of(directory).ok()?;
     let space = found.bytes.map(|bytes| DiskSpace {
         total_bytes: bytes.total,
@@ -219,7 +220,7 @@ pub(super) fn watch(
     let look = move || {
         loop {
             // A sample can fail temporarily, for example for lack of descriptors.
-            let look = ResourceSample { memory: lookout.look(), disk: look_at_disk(&data) };
+            let look = ResourceSample { memory: lookout.look(), disk: measure_disk(&data) };
             // If the channel is full, the queued sample is still recent enough.
             if let Err(TrySendError::Disconnected(_)) = resource_samples.try_send(look) {
                 return;
@@ -256,7 +257,7 @@ pub fn fit(limit_bytes: u64, config: &mut Config, raft: &mut RaftConfig) {
         *bytes_max = window.min(*bytes_max);
     }
     config.history_bytes_max = config.history_bytes_max.min(limit_bytes / HISTORY_PART);
-    let segment = (limit_bytes / SEGMENT_PART).max(SEGMENT_BYTES_LEAST);
+    let segment = (limit_bytes / SEGMENT_PART).max(SEGMENT_BYTES_FLOOR);
     config.segment_bytes = config.segment_bytes.min(segment);
 }
 
@@ -333,13 +334,14 @@ fn read_cgroup(version: Version, group: &Path) -> Option<Memory> {
     let limits = version.limits().iter().filter_map(|name| number(name));
     let limit_bytes = limits.min().filter(|limit| *limit < 1 << 62)?;
     let stat = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
-    let reclaimable: u64 = version.reclaimable().iter().filter_map(|it| figure(&stat, it)).sum();
+    let reclaimable: u64 =
+        version.reclaimable().iter().filter_map(|it| read_number(&stat, it)).sum();
     let used = number(version.usage())?.saturating_sub(reclaimable);
     Some(Memory { limit_bytes, free_bytes: limit_bytes.saturating_sub(used), bound: Bound::Group })
 }
 
 /// Returns the number on the line that starts with `name`.
-fn figure(text: &str, name: &str) -> Option<u64> {
+fn read_number(text: &str, name: &str) -> Option<u64> {
     let mut lines = text.lines().map(str::split_whitespace);
     lines.find_map(|mut words| (words.next()? == name).then(|| words.next()?.parse().ok())?)
 }

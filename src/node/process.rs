@@ -60,7 +60,7 @@ use crate::worker::live_output::Live;
 use crate::worker::orphans::end_survivors;
 use crate::worker::output_files::Janitor;
 use crate::worker::runner::{self, Jobs, Runner};
-use crate::worker::stop_signals::without_echoes;
+use crate::worker::stop_signals::debounced;
 use crate::worker::user::User;
 
 /// Maximum queued notices for the built-in worker. If the queue overflows, all of the worker's
@@ -234,7 +234,7 @@ fn start_replica(
     let mut replica = Replica::new(replica_config, boot, machine, turn);
     let [former_bytes, _newest] = storage.snapshots().sizes();
     replica.found_former_snapshot(former_bytes);
-    if let Some(disk) = memory::look_at_disk(&config.data) {
+    if let Some(disk) = memory::measure_disk(&config.data) {
         replica.set_lack_of_inodes(disk.lacks_inodes);
         disk.space.into_iter().for_each(|space| replica.look_at_disk(space));
     }
@@ -621,7 +621,7 @@ fn signals() -> Result<ReceivedSignals, String> {
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
     let ((stop, stops), (reload, reloads)) = (bounded(4), bounded(1));
     spawn("signals", move || {
-        for number in without_echoes(&mut signals) {
+        for number in debounced(&mut signals) {
             let sender = if number == SIGHUP { &reload } else { &stop };
             if sender.try_send(number).is_err() {
                 log::debug!("dropped a signal: the channel is full");

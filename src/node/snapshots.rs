@@ -23,7 +23,7 @@ const MEMORY_CHECK_BYTES: u64 = 256 << 10;
 
 /// Maximum pause after writing a received chunk. Without this limit, a disk stall would be followed
 /// by an equally long pause.
-const REST_MAX: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// A verified file can be sent for this long before it needs another verification.
 const VERIFIED_FOR: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ impl SnapshotFiles for Files {
         let written =
             self.snapshots.write_chunk(id, offset, data).map_err(|error| error.to_string());
         // Pause for as long as the write took, so that the log gets half of the disk's time.
-        std::thread::sleep(clock::monotonic().saturating_sub(began).min(REST_MAX));
+        std::thread::sleep(clock::monotonic().saturating_sub(began).min(PAUSE_MAX));
         written
     }
 

@@ -48,8 +48,9 @@ impl Notifier {
     /// Starts notifying if `NOTIFY_SOCKET` is set. An unreachable manager is not fatal.
     pub(super) fn start() -> Self {
         let name = manager_name();
-        let told = |error| log::warn!("cannot notify the service manager: NOTIFY_SOCKET: {error}");
-        Self(name.and_then(|name| Link::open(&name).map_err(told).ok()))
+        let log_error =
+            |error| log::warn!("cannot notify the service manager: NOTIFY_SOCKET: {error}");
+        Self(name.and_then(|name| Link::open(&name).map_err(log_error).ok()))
     }
 
     /// Reports that the data is loaded, the port is open and a health check passes. This function
@@ -60,17 +61,17 @@ impl Notifier {
             std::thread::sleep(HEALTH_PAUSE);
         }
         link.metrics.get_or_init(|| Arc::clone(metrics));
-        link.tell("READY=1\nSTATUS=running");
+        link.notify("READY=1\nSTATUS=running");
     }
 
     pub(super) fn stopping(&self) {
-        self.0.iter().for_each(|link| link.tell("STOPPING=1\nSTATUS=stopping"));
-        self.0.iter().for_each(|link| link.tell(REPAIRING));
+        self.0.iter().for_each(|link| link.notify("STOPPING=1\nSTATUS=stopping"));
+        self.0.iter().for_each(|link| link.notify(REPAIRING));
     }
 
     /// Shows why the start failed in `systemctl status`, even if restarts flood the journal.
     pub(super) fn failed(&self, why: &str) {
-        self.0.iter().for_each(|link| link.tell(&format!("STATUS={}", why.replace('\n', " "))));
+        self.0.iter().for_each(|link| link.notify(&format!("STATUS={}", why.replace('\n', " "))));
     }
 }
 
@@ -87,7 +88,7 @@ pub(super) fn has_manager() -> bool {
 pub(super) fn waiting(status: &str) {
     // `Notifier::start` logs an invalid socket name.
     if let Some(link) = manager_name().and_then(|name| Link::new(&name).ok()) {
-        link.tell(&format!("{LOADING}\nSTATUS={}", status.replace('\n', " ")));
+        link.notify(&format!("{LOADING}\nSTATUS={}", status.replace('\n', " ")));
     }
 }
 
@@ -105,7 +106,7 @@ impl Link {
     /// Sends the first message, and starts the notification thread.
     fn open(name: &OsStr) -> io::Result<Arc<Self>> {
         let link = Arc::new(Self::new(name)?);
-        link.tell(&format!("{LOADING}\nSTATUS=starting"));
+        link.notify(&format!("{LOADING}\nSTATUS=starting"));
         let reporter = Arc::clone(&link);
         std::thread::Builder::new().name("notify".into()).spawn(move || reporter.report())?;
         Ok(link)
@@ -118,7 +119,7 @@ impl Link {
         loop {
             std::thread::sleep(pause);
             match self.metrics.get() {
-                None => self.tell(LOADING),
+                None => self.notify(LOADING),
                 Some(_) if interval.is_none() => return,
                 Some(metrics) => self.feed_watchdog(metrics, &mut turns_seen),
             }
@@ -130,11 +131,11 @@ impl Link {
     fn feed_watchdog(&self, metrics: &Metrics, turns_seen: &mut u64) {
         let turns = metrics.turns.count();
         if std::mem::replace(turns_seen, turns) != turns {
-            self.tell("WATCHDOG=1");
+            self.notify("WATCHDOG=1");
         }
     }
 
-    fn tell(&self, message: &str) {
+    fn notify(&self, message: &str) {
         if let Err(error) = self.socket.send_to_addr(message.as_bytes(), &self.manager) {
             log::warn!("cannot send {message:?} to the service manager (NOTIFY_SOCKET): {error}");
         }

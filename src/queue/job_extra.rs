@@ -170,12 +170,12 @@ impl Extra {
     /// Hashes the fields that the job's content hash does not cover.
     #[must_use]
     pub fn record(&self) -> Content {
-        static OF_NOTHING: LazyLock<Content> = LazyLock::new(|| Extra::default().hash());
-        if self.has_nothing_to_hash() { *OF_NOTHING } else { self.hash() }
+        static EMPTY_HASH: LazyLock<Content> = LazyLock::new(|| Extra::default().hash());
+        if self.has_only_plain_options() { *EMPTY_HASH } else { self.hash() }
     }
 
     /// Returns whether the only field is options without annotations, which is the usual case.
-    fn has_nothing_to_hash(&self) -> bool {
+    fn has_only_plain_options(&self) -> bool {
         let Self {
             options,
             held_ms: None,

@@ -15,7 +15,7 @@ use crate::jobs::lease::Lease;
 use crate::jobs::next_step::NextStep;
 use crate::queue::apply::cron_outcomes::EndedCronJob;
 use crate::queue::apply::draining_workers::Draining;
-use crate::queue::apply::job_changes::Before;
+use crate::queue::apply::job_changes::PriorState;
 use crate::queue::apply::results::ReaderState;
 use crate::queue::apply::stopping_attempts::Stopping;
 use crate::queue::calendar::Calendar;
@@ -670,7 +670,7 @@ impl Machine {
     pub(in crate::queue) fn change(&mut self, id: JobId, change: impl FnOnce(&mut Job)) {
         let slot = self.jobs.get_mut(&id).expect("the job being changed exists");
         self.indexes.leave(slot);
-        let (before, member) = (Before::of(slot), Member::of(slot));
+        let (before, member) = (PriorState::of(slot), Member::of(slot));
         let waited = slot.waits();
         let was = ReaderState::of(slot);
         let lease = self.leases.get(id);

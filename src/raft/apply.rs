@@ -61,7 +61,7 @@ impl Raft {
 
     /// Emits a bounded number of committed entries, from the last disk read or from memory. If the
     /// next entry is not loaded, [`Raft::trim_window`] starts a disk read.
-    pub(super) fn hand_out_committed(&mut self) {
+    pub(super) fn emit_committed(&mut self) {
         let next = self.applied_index.next();
         let most = Index(self.applied_index.0.saturating_add(self.config.apply_entries_max as u64));
         let to = self.applicable().min(most);

@@ -277,7 +277,7 @@ impl Raft {
 
     /// Like `effects`, but returns `None` if there are none.
     pub fn effects_to_apply(&mut self) -> Option<Effects> {
-        self.hand_out_committed();
+        self.emit_committed();
         self.trim_window();
         self.effects_unapplied()
     }

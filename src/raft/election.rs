@@ -142,7 +142,7 @@ impl Raft {
         }
         let granted = term > self.hard.term
             && self.is_up_to_date(last_index, last_term)
-            && !self.hears_leader()
+            && !self.has_live_leader()
             && !self.are_votes_syncing()
             && self.may_elect(last_index)
             // A node whose disk has hung would be unable to cast the real vote.
@@ -154,7 +154,7 @@ impl Raft {
     /// Handles a pre-vote response. If a denial has a later term, this node adopts that term.
     /// Otherwise, its pre-votes would be denied forever.
     pub(super) fn on_pre_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {
-        self.heard_intact_node(from);
+        self.record_intact_node(from);
         if !granted && term > self.hard.term {
             self.become_follower(term, None);
         } else if self.role == Role::PreCandidate && (!granted || term == self.hard.term.next()) {
@@ -174,7 +174,7 @@ impl Raft {
         transfer: bool,
     ) {
         if term > self.hard.term {
-            if self.hears_leader() && !transfer {
+            if self.has_live_leader() && !transfer {
                 return;
             }
             self.become_follower(term, None);
@@ -217,7 +217,7 @@ impl Raft {
         }
         if term > self.hard.term {
             self.become_follower(term, Some(from));
-            self.heard_leader_while_healing(from);
+            self.record_leader_while_healing(from);
         }
         if self.role == Role::Follower && self.leader == Some(from) && self.may_campaign() {
             self.begin_election(true);
@@ -232,7 +232,7 @@ impl Raft {
 
     /// Returns whether this node is the leader or has a live leader. A leader is live if its last
     /// message arrived within the minimum election timeout.
-    fn hears_leader(&self) -> bool {
+    fn has_live_leader(&self) -> bool {
         let silence = self.now - self.leader_seen;
         self.role == Role::Leader
             || (self.leader.is_some() && silence < self.config.election_ticks_min)

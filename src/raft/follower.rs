@@ -56,7 +56,7 @@ pub(super) struct FollowerState {
     /// When that acknowledgement was sent.
     sent_at: Option<u64>,
     /// An acknowledgement must be sent even if nothing new is durable.
-    owes: bool,
+    must_ack: bool,
 }
 
 impl FollowerState {
@@ -71,14 +71,15 @@ impl FollowerState {
         rename: impl Fn(u64) -> u64,
         into: &mut H,
     ) {
-        let Self { verified_index, session, round, sent_match, sent_round, sent_at, owes } = self;
-        (verified_index, round, sent_match, sent_round, owes).hash(into);
+        let Self { verified_index, session, round, sent_match, sent_round, sent_at, must_ack } =
+            self;
+        (verified_index, round, sent_match, sent_round, must_ack).hash(into);
         (sent_at.map(|at| at == now), rename(*session)).hash(into);
     }
 
     /// Schedules an acknowledgement, even if nothing new is durable.
-    pub(super) fn owe(&mut self) {
-        self.owes = true;
+    pub(super) fn require_ack(&mut self) {
+        self.must_ack = true;
     }
 }
 
@@ -124,12 +125,12 @@ impl Raft {
             return false;
         }
         self.become_follower(term, Some(from));
-        self.heard_leader_while_healing(from);
+        self.record_leader_while_healing(from);
         self.leader_seen = self.now;
         self.reset_election_timer();
         let now = self.now;
         if let Some(peer) = self.peer_mut(from) {
-            peer.heard = Some(now);
+            peer.last_contact = Some(now);
         }
         true
     }
@@ -168,7 +169,7 @@ impl Raft {
         // Commit index updates look like heartbeats, and several can arrive in one tick. One
         // response per tick is enough.
         let is_news = commit_moved && following.sent_at.is_some_and(|at| at == self.now);
-        following.owes |= (is_heartbeat && !is_news)
+        following.must_ack |= (is_heartbeat && !is_news)
             || (!is_heartbeat && is_durable)
             || append.round > following.sent_round;
     }
@@ -240,13 +241,13 @@ impl Raft {
     pub(super) fn acknowledge(&mut self) {
         let Some(leader) = self.leader.filter(|_| self.role == Role::Follower) else { return };
         let match_index = self.following.verified_index.min(self.disk.durable_index());
-        let is_due = self.following.owes || match_index > self.following.sent_match;
+        let is_due = self.following.must_ack || match_index > self.following.sent_match;
         if !is_due || self.following.session == 0 || !self.is_hard_durable() {
             return;
         }
         let healing = self.healing_number();
         let following = &mut self.following;
-        following.owes = false;
+        following.must_ack = false;
         following.sent_match = following.sent_match.max(match_index);
         following.sent_round = following.round;
         following.sent_at = Some(self.now);
@@ -327,6 +328,6 @@ impl Raft {
         self.commit_to(meta.index.max(self.commit_index));
         let verified = self.following.verified_index.max(meta.index);
         self.following.verified_index = verified.max(self.commit_index);
-        self.following.owes = true;
+        self.following.must_ack = true;
     }
 }

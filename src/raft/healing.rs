@@ -99,7 +99,7 @@ pub(super) struct Healing {
     /// When each intact node last responded.
     whole: BTreeMap<NodeId, u64>,
     /// The last time that this node had a leader or reached enough intact nodes for an election.
-    hopeful: u64,
+    last_progress_at: u64,
     /// The index in the leader's response, which this node must reach.
     goal: Option<Index>,
 }
@@ -112,20 +112,20 @@ impl Healing {
             asked: None,
             polled: None,
             whole: BTreeMap::new(),
-            hopeful: 0,
+            last_progress_at: 0,
             goal: None,
         }
     }
 
     /// The set of intact nodes is omitted, because it affects only the status shown to operators.
     pub(super) fn hash_essence<H: Hasher>(&self, into: &mut H) {
-        let Self { token, asked, polled, whole: _, hopeful: _, goal } = self;
+        let Self { token, asked, polled, whole: _, last_progress_at: _, goal } = self;
         (token, asked.map(|(_, term)| term), polled.is_some(), goal).hash(into);
     }
 
     /// Returns how many intact nodes responded in the last `ticks`.
     fn whole(&self, now: u64, ticks: u64) -> usize {
-        self.whole.values().filter(|heard| now - **heard <= ticks).count()
+        self.whole.values().filter(|last_contact| now - **last_contact <= ticks).count()
     }
 }
 
@@ -170,7 +170,7 @@ impl Raft {
             whole: healing.whole(self.now, self.config.liveness_ticks),
             needed: majority(self.configuration().voters.len()),
             goal: healing.goal,
-            is_hopeless: self.now - healing.hopeful >= HEALING_PATIENCE_TICKS,
+            is_hopeless: self.now - healing.last_progress_at >= HEALING_PATIENCE_TICKS,
         })
     }
 
@@ -181,7 +181,7 @@ impl Raft {
         let needed = majority(self.configuration().voters.len());
         let Some(healing) = &mut self.healing else { return };
         if healing.whole(now, self.config.liveness_ticks) >= needed {
-            healing.hopeful = now;
+            healing.last_progress_at = now;
         }
         if healing.polled.is_none_or(|at| now >= at + HEALING_POLL_TICKS) {
             healing.polled = Some(now);
@@ -208,7 +208,7 @@ impl Raft {
     }
 
     /// Records a response from an intact node.
-    pub(super) fn heard_intact_node(&mut self, from: NodeId) {
+    pub(super) fn record_intact_node(&mut self, from: NodeId) {
         let now = self.now;
         if let Some(healing) = &mut self.healing {
             healing.whole.insert(from, now);
@@ -217,10 +217,10 @@ impl Raft {
 
     /// Records contact with a leader, and records a vote for that leader. This node may have voted
     /// in this term before it lost its data, so it must not vote again.
-    pub(super) fn heard_leader_while_healing(&mut self, leader: NodeId) {
+    pub(super) fn record_leader_while_healing(&mut self, leader: NodeId) {
         let now = self.now;
         if let Some(healing) = &mut self.healing {
-            healing.hopeful = now;
+            healing.last_progress_at = now;
             self.hard.vote.get_or_insert(leader);
         }
     }
@@ -250,7 +250,7 @@ impl Raft {
     /// Ends healing, once the mark is durably cleared.
     pub(super) fn finish_healing(&mut self) {
         self.healing = None;
-        self.following.owe();
+        self.following.require_ack();
         self.reset_election_timer();
     }
 

@@ -183,7 +183,7 @@ impl Log {
     }
 
     /// Returns the total size of the in-memory entries in `from..=to`.
-    pub(super) fn weigh(&self, from: Index, to: Index) -> usize {
+    pub(super) fn bytes_between(&self, from: Index, to: Index) -> usize {
         let (offset, end) = (self.offset(from), self.offset(to.next()));
         self.window.range(offset..end.max(offset)).map(Entry::weight).sum()
     }

@@ -59,7 +59,7 @@ pub(super) struct Peer {
     pub(super) dir: Option<DirId>,
     pub(super) is_voter: bool,
     /// When the peer's last message arrived; `None` if none has arrived since startup.
-    pub(super) heard: Option<u64>,
+    pub(super) last_contact: Option<u64>,
     /// When the peer last responded to this leader. Initially the time of the election.
     pub(super) contact: u64,
     pub(super) feed: ReplicationMode,
@@ -100,7 +100,7 @@ impl Peer {
             id,
             dir: None,
             is_voter: false,
-            heard: None,
+            last_contact: None,
             contact: 0,
             feed: ReplicationMode::Probe { asked: false },
             match_index: Index(0),
@@ -137,7 +137,12 @@ impl Peer {
 
     /// Returns a copy of this peer with its replication state reset.
     fn blank(&self) -> Self {
-        Self { dir: self.dir, is_voter: self.is_voter, heard: self.heard, ..Self::new(self.id) }
+        Self {
+            dir: self.dir,
+            is_voter: self.is_voter,
+            last_contact: self.last_contact,
+            ..Self::new(self.id)
+        }
     }
 
     /// Starts a probing session at `next_index`, but never at or before `match_index`.
@@ -214,7 +219,7 @@ impl Peer {
     }
 
     pub(super) fn status(&self, now: u64, liveness_ticks: u64) -> PeerStatus {
-        let ticks_since_heard = self.heard.map(|heard| now - heard);
+        let ticks_since_heard = self.last_contact.map(|last_contact| now - last_contact);
         PeerStatus {
             id: self.id,
             state: match self.feed {
@@ -243,7 +248,7 @@ impl Peer {
             offered_index: _,
             failed_transfers: _,
             is_paused: _,
-            heard: _,
+            last_contact: _,
             contact: _,
             feed,
             match_index,

@@ -240,13 +240,13 @@ impl Raft {
             self.answer_all(late, None);
         }
         if let (Role::Follower, Some(leader)) = (self.role, self.leader) {
-            self.ask_again(leader);
+            self.retry_requests(leader);
         }
     }
 
     /// Retries requests, because a request or its response may be lost. The response to any copy of
     /// a request is valid, because every copy was sent after the reads arrived.
-    fn ask_again(&mut self, leader: NodeId) {
+    fn retry_requests(&mut self, leader: NodeId) {
         let (now, term) = (self.now, self.hard.term);
         let pause = self.config.election_ticks_min;
         let mut tokens = Vec::new();

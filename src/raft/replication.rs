@@ -31,7 +31,7 @@ pub(super) struct LeaderState {
     heartbeat_due: u64,
     /// Commits up to this index are announced immediately. Later commits are announced with the
     /// next entries or at the next tick.
-    news: Index,
+    announce_up_to: Index,
     /// The size of this term's uncommitted proposals.
     pub(super) uncommitted_bytes: usize,
     pub(super) transfer: Option<LeadershipTransfer>,
@@ -56,16 +56,17 @@ impl LeaderState {
             first_index,
             round,
             heartbeat_due: _,
-            news,
+            announce_up_to,
             uncommitted_bytes: _,
             transfer,
             witnesses,
         } = self;
-        (first_index, round, news).hash(into);
-        let told = |LeadershipTransfer { to, deadline: _, told }: &LeadershipTransfer| {
-            (names.node(*to), told.is_some())
-        };
-        transfer.as_ref().map(told).hash(into);
+        (first_index, round, announce_up_to).hash(into);
+        let hash_transfer =
+            |LeadershipTransfer { to, deadline: _, sent_at }: &LeadershipTransfer| {
+                (names.node(*to), sent_at.is_some())
+            };
+        transfer.as_ref().map(hash_transfer).hash(into);
         hash_witnesses(witnesses, names, into);
     }
 }
@@ -100,7 +101,7 @@ impl Raft {
     }
 
     pub(super) fn tick_leader(&mut self) {
-        if self.is_disk_hung() || !self.is_in_touch() {
+        if self.is_disk_hung() || !self.has_quorum_contact() {
             self.become_follower(self.hard.term, None);
             return;
         }
@@ -135,14 +136,14 @@ impl Raft {
     /// Returns the time of the next heartbeat, or `None` if the leader needs every tick.
     #[cfg(feature = "server")]
     pub(super) fn leader_due(&self) -> Option<u64> {
-        let is_announced = self.leading.news >= self.log.last_index();
+        let is_announced = self.leading.announce_up_to >= self.log.last_index();
         (is_announced && self.leading.transfer.is_none()).then_some(self.leading.heartbeat_due)
     }
 
     /// Sends the commit index to followers immediately, because a client of a follower may be
     /// waiting. Otherwise followers learn it with the next entries, or within a tick.
     pub fn announce_commit(&mut self) {
-        self.leading.news = self.commit_index;
+        self.leading.announce_up_to = self.commit_index;
     }
 
     /// Returns whether this leader has entries of earlier terms to apply.
@@ -160,7 +161,7 @@ impl Raft {
 
     /// Returns whether a majority has responded recently. Without a majority, this leader cannot
     /// commit and may already have a successor.
-    fn is_in_touch(&self) -> bool {
+    fn has_quorum_contact(&self) -> bool {
         let since = self.quorum_of(self.now, |peer| peer.contact);
         self.now - since <= self.config.check_quorum_ticks
     }
@@ -217,7 +218,7 @@ impl Raft {
         let next = self.commit_index.max(self.leading.first_index).next();
         if next <= index {
             assert!(next >= self.log.window_first(), "uncommitted entries must be in memory");
-            let bytes = self.log.weigh(next, index);
+            let bytes = self.log.bytes_between(next, index);
             self.leading.uncommitted_bytes -= bytes;
             self.flow.committed(bytes, self.now);
         }
@@ -262,7 +263,8 @@ impl Raft {
             ReplicationMode::Replicate => {
                 self.stream(peer);
                 // The follower has all entries, but does not know yet that they are committed.
-                peer.next_index > self.log.last_index() && peer.sent_commit < self.leading.news
+                peer.next_index > self.log.last_index()
+                    && peer.sent_commit < self.leading.announce_up_to
             }
             ReplicationMode::Snapshot(Transfer::Due) => {
                 let index_min = self.log.first_index().prev();
@@ -357,7 +359,7 @@ impl Raft {
         }
         let (now, newest_round) = (self.now, self.leading.round);
         let Some(peer) = self.peer_mut(from) else { return };
-        peer.heard = Some(now);
+        peer.last_contact = Some(now);
         peer.contact = now;
         if session != peer.session {
             // The response is from an earlier session, so it may be long out of date.

@@ -12,7 +12,7 @@ pub(super) struct LeadershipTransfer {
     /// block proposals forever.
     pub(super) deadline: u64,
     /// When `TimeoutNow` was last sent to the target.
-    pub(super) told: Option<u64>,
+    pub(super) sent_at: Option<u64>,
 }
 
 impl Raft {
@@ -37,7 +37,7 @@ impl Raft {
         // The target syncs the rest of the log, and then its vote.
         let syncs = (3 * self.sync_ticks()).min(self.config.disk_hung_ticks / 3);
         let deadline = self.now + self.config.election_ticks_max + syncs;
-        self.leading.transfer = Some(LeadershipTransfer { to, deadline, told: None });
+        self.leading.transfer = Some(LeadershipTransfer { to, deadline, sent_at: None });
         // The target may become leader without this node noticing, so this node can no longer
         // confirm reads.
         self.fail_reads();
@@ -49,14 +49,14 @@ impl Raft {
     #[must_use]
     pub fn successor(&self, prefers: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let is_near = |peer: &&Peer| {
-            let silence = peer.heard.map(|heard| self.now - heard);
+            let silence = peer.last_contact.map(|last_contact| self.now - last_contact);
             silence.is_some_and(|ticks| ticks <= self.config.check_quorum_ticks)
                 && peer.feed == ReplicationMode::Replicate
                 && peer.healing.is_none()
                 && !peer.is_paused
         };
         let near = self.voting_peers().filter(is_near);
-        let best = near.max_by_key(|peer| (prefers(peer.id), peer.match_index, peer.heard));
+        let best = near.max_by_key(|peer| (prefers(peer.id), peer.match_index, peer.last_contact));
         best.map(|peer| peer.id)
     }
 
@@ -66,9 +66,9 @@ impl Raft {
         let Some(mut handover) = self.leading.transfer else { return };
         let last_index = self.log.last_index();
         let has_all = self.peer(handover.to).is_some_and(|peer| peer.match_index == last_index);
-        let is_due = handover.told.is_none_or(|at| self.now >= at + self.config.heartbeat_ticks);
+        let is_due = handover.sent_at.is_none_or(|at| self.now >= at + self.config.heartbeat_ticks);
         if has_all && is_due && self.disk.durable_index().max(self.commit_index) == last_index {
-            handover.told = Some(self.now);
+            handover.sent_at = Some(self.now);
             self.leading.transfer = Some(handover);
             self.out.send.push((handover.to, Message::TimeoutNow { term: self.hard.term }));
         }

@@ -420,8 +420,10 @@ impl<W> Replica<W> {
             Input::Memory(memory) => self.observe_memory(memory),
             Input::Disk(space) => self.look_at_disk(space),
             Input::PeerShort(id) | Input::PeerDiskShort(id) if !self.votes(id) => {}
-            Input::PeerShort(id) => self.capacity.memory.peers.heard(id, self.now),
-            Input::PeerDiskShort(id) => self.capacity.older_full_disks.heard(id, self.now),
+            Input::PeerShort(id) => self.capacity.memory.peers.record_shortage(id, self.now),
+            Input::PeerDiskShort(id) => {
+                self.capacity.older_full_disks.record_shortage(id, self.now)
+            }
             Input::Look { waiter } => {
                 let look = self.look();
                 self.out.answers.push((waiter, crate::replica::view::Answer::Look(Box::new(look))));
@@ -533,10 +535,10 @@ impl<W> Replica<W> {
                     self.proposal_cache.take(entry).map_or_else(|| codec::decode(&entry.data), Ok);
                 let stamped = match stamped {
                     Ok(stamped) => stamped,
-                    Err(error) => return self.meet_unknown(entry, &error.to_string()),
+                    Err(error) => return self.stop_at_unknown_entry(entry, &error.to_string()),
                 };
                 if stamped.command.level() > self.config.level_max {
-                    return self.meet_unknown(entry, "its level is too high");
+                    return self.stop_at_unknown_entry(entry, "its level is too high");
                 }
                 self.clock.observe(stamped.now, self.now);
                 let [dropped, _] = self.machine.totals();
@@ -587,7 +589,7 @@ impl<W> Replica<W> {
     /// Stops the node at a committed entry that this version cannot decode. The data directory is
     /// left unchanged for a newer version. This should not happen, because a leader proposes only
     /// entries that every member supports.
-    fn meet_unknown(&mut self, entry: &Entry, what: &str) {
+    fn stop_at_unknown_entry(&mut self, entry: &Entry, what: &str) {
         let newest = self.config.level_max;
         self.out.unknown = Some(format!(
             "entry {} was written by a newer raftq: {what}. This version supports up to level \

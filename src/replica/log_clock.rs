@@ -128,7 +128,7 @@ impl LogClock {
     }
 
     /// Returns how far the clocks disagree if no majority of them agrees, and otherwise about 0.
-    pub(super) fn doubt_ms(&self, wall: Millis, now: Ticks, voters: usize) -> u64 {
+    pub(super) fn disagreement_ms(&self, wall: Millis, now: Ticks, voters: usize) -> u64 {
         self.majority_range(wall, now, voters).map_or(0, |(low, high)| high.since(low))
     }
 
@@ -266,8 +266,8 @@ mod tests {
         let error = |readings: &[u64], own| {
             clock_with(readings).error_ms(Millis(5 * HOUR), Millis(own), Ticks(0), 3)
         };
-        assert_eq!(clock_with(&[5 * HOUR]).doubt_ms(Millis(HOUR), Ticks(0), 3), 4 * HOUR);
-        assert_eq!(clock_with(&[5 * HOUR, HOUR]).doubt_ms(Millis(HOUR), Ticks(0), 3), 0);
+        assert_eq!(clock_with(&[5 * HOUR]).disagreement_ms(Millis(HOUR), Ticks(0), 3), 4 * HOUR);
+        assert_eq!(clock_with(&[5 * HOUR, HOUR]).disagreement_ms(Millis(HOUR), Ticks(0), 3), 0);
         assert_eq!(error(&[], HOUR), 0);
         assert_eq!(error(&[5 * HOUR], HOUR), 0);
         assert_eq!(error(&[5 * HOUR - TOLERANCE_MS], HOUR), 0);

@@ -139,10 +139,10 @@ pub(super) fn command_denied(id: JobId) -> Refusal {
     Refusal::new(Code::PermissionDenied, text)
 }
 
-const HOW_TO_OPEN: &str = "create a batch with `raftq batch open` or the `hold` option";
+const OPEN_BATCH_HINT: &str = "create a batch with `raftq batch open` or the `hold` option";
 
 pub(super) fn not_a_batch(id: JobId) -> Refusal {
-    Refusal::failed_precondition(format!("job {id} is not a batch callback: {HOW_TO_OPEN}"))
+    Refusal::failed_precondition(format!("job {id} is not a batch callback: {OPEN_BATCH_HINT}"))
 }
 
 pub(super) fn batch_closed(outcome: CloseOutcome) -> Reply {
@@ -150,7 +150,7 @@ pub(super) fn batch_closed(outcome: CloseOutcome) -> Reply {
         CloseOutcome::Closed(members) => Reply::BatchClosed(members),
         CloseOutcome::NotFound => Reply::Refused(Refusal::not_found("no such job (any more)")),
         CloseOutcome::NotABatch => Reply::Refused(Refusal::failed_precondition(format!(
-            "the job is not a batch callback: {HOW_TO_OPEN}"
+            "the job is not a batch callback: {OPEN_BATCH_HINT}"
         ))),
     }
 }
@@ -162,12 +162,12 @@ pub(super) fn submitted_atomic(ids: &[JobId], outcome: &AtomicOutcome, index: In
             let each = ids.iter().zip(created).map(|(id, created)| at(submitted(*id, *created)));
             Reply::SubmittedBatch(each.collect())
         }
-        Err(not_taken) => Reply::Refused(none_taken(ids, not_taken)),
+        Err(not_taken) => Reply::Refused(atomic_rejection(ids, not_taken)),
     }
 }
 
 /// Builds the rejection of an atomic submit. The rejection identifies the job at fault.
-pub(super) fn none_taken(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
+pub(super) fn atomic_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
     let NotTaken { position, outcome } = not_taken;
     let id = ids.get(*position).copied().unwrap_or_default();
     let refusal = if let SubmitOutcome::Taken(holder) = outcome {

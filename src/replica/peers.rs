@@ -53,7 +53,7 @@ impl<W> Replica<W> {
     pub(super) fn listens_to(&mut self, from: NodeId, dir: DirId, message: &Message) -> bool {
         let listens = self.raft.admits(from, Some(dir), message);
         if listens {
-            self.note_speaker(from, dir);
+            self.record_sender(from, dir);
         }
         listens
     }

@@ -6,7 +6,7 @@ use crate::replica::reads::Read;
 use crate::types::{NodeId, Term, Ticks};
 
 /// A ready node checks again after 1 s.
-const AGAIN_TICKS: u64 = 100;
+const RECHECK_TICKS: u64 = 100;
 
 /// Like a worker's lease, a successful check expires 3 s after it started. A node that has been
 /// hung or suspended for that long has lost its jobs.
@@ -33,7 +33,7 @@ impl Readiness {
         if self.ready.is_some_and(|asked| passed(asked, LAPSE_TICKS)) {
             self.ready = None;
         }
-        let due = self.ready.is_none_or(|asked| passed(asked, AGAIN_TICKS));
+        let due = self.ready.is_none_or(|asked| passed(asked, RECHECK_TICKS));
         let asks = leader.is_some() && due && self.asked.is_none();
         if asks {
             self.asked = Some(now);

@@ -7,7 +7,7 @@ use crate::jobs::intake::ProgressReport;
 use crate::jobs::lease::Process;
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::raft::core::Role;
-use crate::replica::capacity::cycle_searches::too_much_to_join;
+use crate::replica::capacity::cycle_searches::join_budget_rejection;
 use crate::replica::core::Replica;
 use crate::replica::reads::serving::deadline;
 use crate::replica::reads::{Parked, Read};
@@ -213,7 +213,7 @@ impl<W> Replica<W> {
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
         self.propose_drafts();
         let process = process.filter(|_| self.below_level(Level::RESILIENCE).is_none());
-        self.release_innocent_of_former(
+        self.release_non_suspects_of_former(
             &new,
             process.as_ref().is_some_and(|it| !it.kept.is_empty()),
         );
@@ -239,7 +239,7 @@ impl<W> Replica<W> {
     ) {
         let joined = self.machine.batches_to_search(ids.iter().copied());
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
-            return self.refuse(waiter, too_much_to_join(joined));
+            return self.refuse(waiter, join_budget_rejection(joined));
         }
         self.propose_single(command(ids), waiter, arrived);
     }

@@ -20,7 +20,7 @@ use crate::wire::reads::Consistency;
 
 /// If a wait lists more than this many jobs, it is served from an image. Hundreds of waits may
 /// finish in one turn.
-const WAITED_HERE_MAX: usize = 16;
+const INLINE_WAIT_JOBS_MAX: usize = 16;
 
 impl<W> Replica<W> {
     pub(super) fn answer(&mut self, waiter: W, reply: Reply) {
@@ -267,7 +267,7 @@ impl<W> Replica<W> {
         let is_on_disk =
             |id: &JobId| self.machine.job(*id).is_some_and(|it| it.stored_output_len() > 0);
         let has_stored = || self.machine.has_kept_outputs() && ids.iter().any(is_on_disk);
-        if ids.len() <= WAITED_HERE_MAX && !has_stored() {
+        if ids.len() <= INLINE_WAIT_JOBS_MAX && !has_stored() {
             let reply = from_image::waited(&self.machine, &ids);
             return self.answer(waiter, reply);
         }

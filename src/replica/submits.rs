@@ -3,9 +3,9 @@
 use crate::jobs::command::{Command, NotTaken, SubmitOutcome};
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
-use crate::replica::capacity::cycle_searches::{searched_batch, too_much_to_join};
+use crate::replica::capacity::cycle_searches::{join_budget_rejection, searched_batch};
 use crate::replica::core::Replica;
-use crate::replica::outcomes::{no_room, none_taken};
+use crate::replica::outcomes::{atomic_rejection, no_room};
 use crate::replica::waiters::{Submit, Waits};
 use crate::types::{JobId, Ticks};
 use crate::wire::message::{Refusal, Reply, Request};
@@ -32,7 +32,7 @@ impl<W> Replica<W> {
         if self.machine.has_no_room(job) && !self.capacity.take_probe(self.now) {
             return Err(no_room());
         }
-        self.no_time_to_join(job).map_or(Ok(()), Err)
+        self.check_join_budget(job).map_or(Ok(()), Err)
     }
 
     /// Runs the checks that concern this job alone. They ignore the request's other jobs and this
@@ -96,7 +96,8 @@ impl<W> Replica<W> {
     /// Like [`Replica::check_job`], but for a whole request. The request counts as one submit when
     /// the queue is full, and has its own budget for cycle searches.
     fn check_atomic(&mut self, jobs: &[NewJob], ids: &[JobId]) -> Result<(), Refusal> {
-        let reject = |position, outcome| Err(none_taken(ids, &NotTaken { position, outcome }));
+        let reject =
+            |position, outcome| Err(atomic_rejection(ids, &NotTaken { position, outcome }));
         let mut faults = jobs.iter().map(NewJob::fault).enumerate();
         if let Some((position, fault)) = faults.find_map(|(at, fault)| Some((at, fault?))) {
             return reject(position, SubmitOutcome::Invalid(fault));
@@ -111,7 +112,7 @@ impl<W> Replica<W> {
         }
         let joined: Vec<JobId> = jobs.iter().filter_map(searched_batch).collect();
         if self.machine.is_too_much_to_join(&joined) {
-            return Err(too_much_to_join(joined));
+            return Err(join_budget_rejection(joined));
         }
         Ok(())
     }

@@ -128,9 +128,9 @@ impl World {
             What::Cut { from, to, both, flap_ms, for_ms } => {
                 self.network.cut(now, from, to, both, flap_ms, for_ms);
             }
-            What::LeaderAlone { leave, reach, for_ms } => self.leave_alone(leave, reach, for_ms),
-            What::Asleep { for_ms, alone_ms } => {
-                self.leave_alone(true, true, for_ms + alone_ms);
+            What::LeaderAlone { leave, reach, for_ms } => self.isolate_leader(leave, reach, for_ms),
+            What::Asleep { for_ms, isolated_ms } => {
+                self.isolate_leader(true, true, for_ms + isolated_ms);
                 self.pause(Victim::Leader, for_ms);
             }
             What::Lose { percent, for_ms } => {
@@ -141,7 +141,7 @@ impl World {
             }
             What::Delay { ms, for_ms } => self.network.delay = Temporary::new(ms, now + for_ms),
             What::BreakTransfers { percent, for_ms } => {
-                self.network.astray = Temporary::new(percent, now + for_ms);
+                self.network.misrouted = Temporary::new(percent, now + for_ms);
             }
             What::Pause { who, for_ms } => self.pause(who, for_ms),
             What::Starve { who, every_ms, for_ms } => {
@@ -168,8 +168,8 @@ impl World {
             }
             What::NewDisks { who, for_ms } => self.take_disks(who, for_ms),
             What::Program { node, is_older } => self.change_program(node, is_older),
-            What::Members { chore, seed } => {
-                self.start_membership_change(chore, &mut Rng::with_seed(seed))
+            What::Members { task, seed } => {
+                self.start_membership_change(task, &mut Rng::with_seed(seed))
             }
             What::Worker { seed } => {
                 let mut rng = Rng::with_seed(seed);
@@ -190,7 +190,7 @@ impl World {
     }
 
     /// Drops the leader's outgoing messages, incoming messages, or both.
-    fn leave_alone(&mut self, leave: bool, reach: bool, for_ms: u64) {
+    fn isolate_leader(&mut self, leave: bool, reach: bool, for_ms: u64) {
         let now = self.now;
         let Some(leader) = self.leader() else { return };
         let it = Nodes(1 << place(leader));
@@ -265,7 +265,7 @@ impl World {
                 node.paused_until = now;
             }
             if node.replica.is_none() && node.out.is_none() {
-                node.told_to_heal = node.rotted || node.rots.is_some();
+                node.heals_on_start = node.rotted || node.rots.is_some();
                 self.start_at(id, now);
             }
         }

@@ -88,7 +88,7 @@ pub(super) enum What {
     /// Pauses a node.
     Pause { who: Victim, for_ms: u64 },
     /// Pauses the leader, and keeps it isolated for a while after it wakes.
-    Asleep { for_ms: u64, alone_ms: u64 },
+    Asleep { for_ms: u64, isolated_ms: u64 },
     /// A node gets CPU time only at intervals.
     Starve { who: Victim, every_ms: u64, for_ms: u64 },
     /// A wall clock jumps.
@@ -119,7 +119,7 @@ pub(super) enum What {
     /// signal.
     Stop { who: Victim, signals_all: bool },
     /// A membership change.
-    Members { chore: OperatorTask, seed: u64 },
+    Members { task: OperatorTask, seed: u64 },
 }
 
 /// A membership change that the operator makes.
@@ -194,9 +194,9 @@ impl fmt::Display for What {
                 write!(f, "{percent} % of the chunks of snapshots go astray, for {for_ms} ms")
             }
             Self::Pause { who, for_ms } => write!(f, "{who} stands still for {for_ms} ms"),
-            Self::Asleep { for_ms, alone_ms } => write!(
+            Self::Asleep { for_ms, isolated_ms } => write!(
                 f,
-                "the leader stands still for {for_ms} ms, and is alone until {alone_ms} ms after"
+                "the leader stands still for {for_ms} ms, and is alone until {isolated_ms} ms after"
             ),
             Self::Starve { who, every_ms, for_ms } => {
                 write!(f, "{who} gets a core every {every_ms} ms only, for {for_ms} ms")
@@ -233,7 +233,7 @@ impl fmt::Display for What {
                 let which = if *is_older { "the older program again" } else { "the newer program" };
                 write!(f, "node {node} gets {which}")
             }
-            Self::Members { chore, .. } => f.write_str(match chore {
+            Self::Members { task, .. } => f.write_str(match task {
                 OperatorTask::Add => "a node is added",
                 OperatorTask::Remove => "a node is removed",
                 OperatorTask::ReplaceLost => "a disk is lost, and its node replaced",
@@ -366,8 +366,8 @@ pub(super) fn draw(
     }
     if groups.net && groups.time && !calm && sleep.u32(0..3) == 0 {
         faults.extend(recurring(rounds, ASLEEP_EVERY_MS_MAX, sleep, |rng| {
-            let (for_ms, alone_ms) = (rng.u64(300..3000), rng.u64(10..400));
-            (What::Asleep { for_ms, alone_ms }, for_ms + rng.u64(0..ASLEEP_EVERY_MS_MAX))
+            let (for_ms, isolated_ms) = (rng.u64(300..3000), rng.u64(10..400));
+            (What::Asleep { for_ms, isolated_ms }, for_ms + rng.u64(0..ASLEEP_EVERY_MS_MAX))
         }));
     }
     if groups.disk && !calm && nodes > 1 && sleep.bool() {
@@ -384,7 +384,11 @@ pub(super) fn draw(
 }
 
 /// Adds membership changes, and removes the faults that need a fixed set of machines.
-pub(super) fn with_chores(mut faults: Vec<Fault>, rounds: &[u64], rng: &mut Rng) -> Vec<Fault> {
+pub(super) fn with_member_changes(
+    mut faults: Vec<Fault>,
+    rounds: &[u64],
+    rng: &mut Rng,
+) -> Vec<Fault> {
     use OperatorTask::{Add, BringBack, Remove, ReplaceLost, ReplaceRunning};
     faults.retain(|fault| !matches!(fault.what, What::NewDisks { .. } | What::Program { .. }));
     let every_ms = 1000 << rng.u32(0..3);
@@ -404,8 +408,7 @@ pub(super) fn with_chores(mut faults: Vec<Fault>, rounds: &[u64], rng: &mut Rng)
     };
     for (round, faulty_ms) in rounds.iter().enumerate() {
         for _ in 0..faulty_ms / every_ms {
-            let what =
-                What::Members { chore: rng.choice(chores).unwrap_or(Add), seed: rng.u64(..) };
+            let what = What::Members { task: rng.choice(chores).unwrap_or(Add), seed: rng.u64(..) };
             faults.push(Fault { id: 0, round, at_ms: rng.u64(0..*faulty_ms), what });
         }
     }

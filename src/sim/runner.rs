@@ -132,7 +132,7 @@ fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
         }
         Ok(Err(what)) => Err(world.broken(what)),
         Err(panic) => {
-            let what = said(panic.as_ref());
+            let what = panic_message(panic.as_ref());
             Err(world.broken(format!("a node panicked: {what}")))
         }
     }
@@ -146,7 +146,7 @@ fn kind(broken: &Broken) -> String {
     words.take(KIND_WORDS).collect::<Vec<_>>().join(" ")
 }
 
-fn said(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or(panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("without a word")
 }

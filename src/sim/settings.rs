@@ -24,7 +24,7 @@ pub(super) struct Settings {
     pub(super) sync_ms_max: u64,
     /// Percentage of inputs that are delayed until the next tick, so that several inputs share a
     /// turn.
-    pub(super) together_percent: u32,
+    pub(super) batched_percent: u32,
 }
 
 pub(super) fn limits(rng: &mut Rng) -> Limits {
@@ -83,7 +83,7 @@ impl Settings {
             history_bytes_max: 1 << rng.u32(9..20),
             tick_ms: TICK_MS * rng.u64(1..=5),
             sync_ms_max: if rng.bool() { 2 } else { rng.u64(2..30) },
-            together_percent: if rng.bool() { 0 } else { rng.u32(0..100) },
+            batched_percent: if rng.bool() { 0 } else { rng.u32(0..100) },
         }
     }
 }

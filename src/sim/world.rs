@@ -26,7 +26,7 @@ use crate::sim::cluster::snapshot_transfers::Transfers;
 use crate::sim::cluster::storage::{Durable, Store};
 use crate::sim::cluster::uplinks::Uplinks;
 use crate::sim::event::{Asker, Caller, EventKind, Queue};
-use crate::sim::faults::{Fault, Groups, draw, with_chores, with_outages};
+use crate::sim::faults::{Fault, Groups, draw, with_member_changes, with_outages};
 use crate::sim::settings::limits;
 use crate::sim::violation::Violation;
 use crate::types::{Level, NodeId};
@@ -46,7 +46,7 @@ const LEADER_MS_MAX: u64 = 15_000;
 /// How long a world without faults may take to finish all jobs. The world may have only one slot,
 /// and each handler that ignores its timeout occupies that slot for 5 s. The time starts again
 /// while a lease is expiring, which may take 5 min.
-const WHOLE_MS_MAX: u64 = 400_000;
+const FAULT_FREE_MS_MAX: u64 = 400_000;
 
 /// In a world with long attempts, the first round has faults for this much longer. Automatic leases
 /// have then grown before many of the faults.
@@ -235,7 +235,7 @@ impl World {
         }
         let mut faults = draw(plan.groups, nodes, &rounds, &mut rng.fork(), &mut own.fork());
         if changes {
-            faults = with_chores(faults, &rounds, &mut chores);
+            faults = with_member_changes(faults, &rounds, &mut chores);
         }
         if has_long_attempts && plan.groups.net {
             faults = with_outages(faults, plan.groups, nodes, &rounds, &mut outages);
@@ -292,7 +292,7 @@ impl World {
 
     /// Creates a healed world with production settings, in which the ordinary clients rest. The
     /// plan must have no faults.
-    pub(super) fn at_rest(plan: Plan) -> Self {
+    pub(super) fn quiescent(plan: Plan) -> Self {
         let mut world = Self::new(plan);
         (world.queue, world.healed_at, world.is_scaled) = (Queue::default(), Some(BEGIN_MS), true);
         world.actors.allow_long_attempts(false);
@@ -337,7 +337,7 @@ impl World {
         if matches!(what, EventKind::Settle) {
             return self.settle();
         }
-        self.happen(what)?;
+        self.handle_event(what)?;
         Ok(true)
     }
 
@@ -409,7 +409,7 @@ impl World {
         self.wake_actors();
     }
 
-    fn happen(&mut self, what: EventKind) -> Result<(), Violation> {
+    fn handle_event(&mut self, what: EventKind) -> Result<(), Violation> {
         if let Some(awake) = self.wakes(&what) {
             // A paused node receives its disk's completions when it wakes.
             self.queue.at(awake, what);
@@ -617,7 +617,7 @@ impl World {
         }
         let since = self.now - healed_at;
         if let Some(why) = self.unsettled() {
-            if self.now - healed_at.max(self.detached_at) > WHOLE_MS_MAX {
+            if self.now - healed_at.max(self.detached_at) > FAULT_FREE_MS_MAX {
                 let (state, jobs) = (self.describe(), self.describe_unfinished());
                 return Err(format!("healed for {since} ms, and {why}\n{state}{jobs}"));
             }

@@ -16,7 +16,7 @@ use crate::storage::permissions::{DIRECTORY_MODE, restrict_data_directory};
 use crate::types::{DirId, Level, NodeId};
 
 pub const NAME: &str = "identity";
-pub(super) const ASIDE: &str = "identity.tmp";
+pub(super) const TEMPORARY_NAME: &str = "identity.tmp";
 /// The lock file of a running node.
 pub const LOCK: &str = "lock";
 
@@ -168,7 +168,7 @@ impl<D: Disk> Keeper<D> {
             return Ok(());
         }
         let changed = Identity { newest_segment: Some(number), ..*identity };
-        match write_aside(&self.disk, &changed) {
+        match write_temporary(&self.disk, &changed) {
             Ok(file) => install(&self.disk, &file).map(|()| *identity = changed),
             Err(error) if is_out_of_space(&error) => Ok(()),
             Err(error) => Err(error),
@@ -259,7 +259,9 @@ pub fn enter(path: &Path, node: NodeId) -> Result<(Directory, Identity, File), O
 pub fn is_known<D: Disk>(disk: &D, path: &Path) -> Result<bool, OpenError> {
     let names = disk.list().map_err(OpenError::io(path.display().to_string()))?;
     let known = names.iter().any(|name| name == NAME);
-    if !known && names.iter().any(|name| ![ASIDE, LOCK, "lost+found"].contains(&name.as_str())) {
+    if !known
+        && names.iter().any(|name| ![TEMPORARY_NAME, LOCK, "lost+found"].contains(&name.as_str()))
+    {
         return Err(OpenError::Foreign(path.to_path_buf()));
     }
     Ok(known)
@@ -330,21 +332,21 @@ pub fn mark<D: Disk>(disk: &D, identity: Identity, mark: Mark) -> Result<Identit
 }
 
 fn write<D: Disk>(disk: &D, identity: &Identity) -> io::Result<()> {
-    install(disk, &write_aside(disk, identity)?)
+    install(disk, &write_temporary(disk, identity)?)
 }
 
-fn write_aside<D: Disk>(disk: &D, identity: &Identity) -> io::Result<D::File> {
+fn write_temporary<D: Disk>(disk: &D, identity: &Identity) -> io::Result<D::File> {
     let body = rmp_serde::to_vec_named(identity).map_err(io::Error::other)?;
     let mut bytes = crc32fast::hash(&body).to_le_bytes().to_vec();
     bytes.extend(body);
-    let file = disk.create(ASIDE)?;
+    let file = disk.create(TEMPORARY_NAME)?;
     file.write_at(&bytes, 0)?;
     Ok(file)
 }
 
 fn install<D: Disk>(disk: &D, file: &D::File) -> io::Result<()> {
     file.sync()?;
-    disk.rename(ASIDE, NAME)?;
+    disk.rename(TEMPORARY_NAME, NAME)?;
     disk.sync_dir()
 }
 

@@ -9,17 +9,22 @@ use crate::storage::damage::DataFile;
 use crate::storage::disk::{Alarm, DiskFile};
 use crate::storage::log::{Catalogue, lock, segment_name};
 
-/// Reads durable bytes, and reports any failure through `tell`.
-fn read<F: DiskFile>(file: &F, at: u64, bytes: usize, tell: impl Fn(&str)) -> Option<Vec<u8>> {
+/// Reads durable bytes, and reports any failure through `report_damage`.
+fn read<F: DiskFile>(
+    file: &F,
+    at: u64,
+    bytes: usize,
+    report_damage: impl Fn(&str),
+) -> Option<Vec<u8>> {
     let mut payload = vec![0; bytes];
     match file.read_at(&mut payload, at) {
         Ok(read) if read == bytes => Some(payload),
         Ok(_) => {
-            tell("the file is too short");
+            report_damage("the file is too short");
             None
         }
         Err(error) => {
-            tell(&error.to_string());
+            report_damage(&error.to_string());
             None
         }
     }
@@ -46,7 +51,7 @@ impl<F: DiskFile> Segment<F> {
         Self { catalogue, number, pinned: OnceLock::new() }
     }
 
-    fn tell(&self, at: u64, what: &str) {
+    fn report_damage(&self, at: u64, what: &str) {
         let Some(catalogue) = self.catalogue.upgrade() else { return };
         let alarm = lock(&catalogue).alarm.clone();
         let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
@@ -57,7 +62,7 @@ impl<F: DiskFile> Segment<F> {
 impl<F: DiskFile> Shelf for Segment<F> {
     fn read(&self, at: u64, bytes: usize) -> Option<Vec<u8>> {
         if let Some(file) = self.pinned.get().and_then(Weak::upgrade) {
-            return read(&*file, at, bytes, |what| self.tell(at, what));
+            return read(&*file, at, bytes, |what| self.report_damage(at, what));
         }
         let (file, opener, old) = {
             let catalogue = self.catalogue.upgrade()?;
@@ -73,11 +78,11 @@ impl<F: DiskFile> Shelf for Segment<F> {
                 return None;
             }
             Err(error) => {
-                self.tell(at, &error.to_string());
+                self.report_damage(at, &error.to_string());
                 return None;
             }
         };
-        read(&*file, at, bytes, |what| self.tell(at, what))
+        read(&*file, at, bytes, |what| self.report_damage(at, what))
     }
 
     fn is_released(&self) -> bool {
@@ -98,7 +103,7 @@ impl<F: DiskFile> Shelf for Segment<F> {
     }
 
     fn accuse(&self, at: u64) {
-        self.tell(at, "it differs from the data that was written");
+        self.report_damage(at, "it differs from the data that was written");
     }
 }
 
@@ -122,7 +127,7 @@ impl<F: DiskFile> Snapshot<F> {
         Self { file: Arc::clone(file), name, alarm: alarm.clone() }
     }
 
-    fn tell(&self, at: u64, what: &str) {
+    fn report_damage(&self, at: u64, what: &str) {
         let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
         self.alarm.damaged(DataFile::Snapshot(self.name.clone()), what);
     }
@@ -130,10 +135,10 @@ impl<F: DiskFile> Snapshot<F> {
 
 impl<F: DiskFile> Shelf for Snapshot<F> {
     fn read(&self, at: u64, bytes: usize) -> Option<Vec<u8>> {
-        read(&*self.file, at, bytes, |what| self.tell(at, what))
+        read(&*self.file, at, bytes, |what| self.report_damage(at, what))
     }
 
     fn accuse(&self, at: u64) {
-        self.tell(at, "it differs from the data that was written");
+        self.report_damage(at, "it differs from the data that was written");
     }
 }

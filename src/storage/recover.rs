@@ -151,7 +151,7 @@ impl<D: Disk> Survey<D> {
                 return Err(OpenError::Contradiction(what));
             }
             let file = disk.open(&name).map_err(OpenError::io(name.as_str()))?;
-            let bytes = whole(&file).map_err(OpenError::io(name.as_str()))?;
+            let bytes = read_whole(&file).map_err(OpenError::io(name.as_str()))?;
             let end = story.read_segment(&bytes, Place { salt, segment: number }, &name)?;
             check_former(&ends, number, end.records > 0)?;
             ends.insert(number, end);
@@ -250,7 +250,7 @@ impl<D: Disk> Survey<D> {
         let (file, bytes) = newest
             .and_then(|(file, bytes)| Some((file?, bytes)))
             .ok_or_else(|| OpenError::Contradiction(format!("{} is gone", segment_name(number))))?;
-        self.harden(file.as_ref(), number, from, length)?;
+        self.seal_last_record(file.as_ref(), number, from, length)?;
         disk.sync_dir().map_err(OpenError::io("the data directory"))?;
         let Self { story, segments, .. } = self;
         let shared = catalogue(disk, story.blocks.clone(), story.payloads, segments);
@@ -287,7 +287,7 @@ impl<D: Disk> Survey<D> {
     /// in that segment. The header must be cleared before the next batch is written.
     fn take_spare(&mut self, number: u64) -> Result<Option<D::File>, OpenError> {
         let Some((Some(file), _)) = self.segments.remove(&number) else { return Ok(None) };
-        self.harden(file.as_ref(), number, 0, 0)?;
+        self.seal_last_record(file.as_ref(), number, 0, 0)?;
         Ok(Arc::into_inner(file))
     }
 
@@ -297,7 +297,7 @@ impl<D: Disk> Survey<D> {
     /// The last sync may have failed, or the process may have died before completing it. The record
     /// is then readable but may not be on disk. The record must be durable, because Raft will
     /// acknowledge it. A sync alone is not enough, because the kernel may consider the pages clean.
-    fn harden(
+    fn seal_last_record(
         &self,
         file: &D::File,
         number: u64,
@@ -517,7 +517,7 @@ impl ScanState {
     }
 }
 
-pub(super) fn whole<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
+pub(super) fn read_whole<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
     let length = usize::try_from(file.size()?).map_err(io::Error::other)?;
     read_up_to(file, 0, length)
 }

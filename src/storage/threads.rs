@@ -309,7 +309,7 @@ struct ThreadGuard {
 }
 
 impl ThreadGuard {
-    fn tell(&self, event: Event) {
+    fn send_event(&self, event: Event) {
         self.events.send(event);
     }
 }
@@ -319,7 +319,7 @@ impl ThreadGuard {
 impl Drop for ThreadGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.tell(Event::Failed { what: "a disk thread panicked".into() });
+            self.send_event(Event::Failed { what: "a disk thread panicked".into() });
         }
     }
 }
@@ -571,7 +571,7 @@ struct LogThread<D: Disk> {
 impl<D: Disk> LogThread<D> {
     fn run(mut self) {
         if let Err(what) = self.serve() {
-            self.life.tell(Event::Failed { what });
+            self.life.send_event(Event::Failed { what });
         }
     }
 
@@ -693,7 +693,7 @@ impl<D: Disk> LogThread<D> {
             log::debug!("the removal of old snapshots is postponed");
         }
         self.background.forget_failure();
-        self.life.tell(Event::Released { first_index: self.log.first_index() });
+        self.life.send_event(Event::Released { first_index: self.log.first_index() });
     }
 
     /// Releases one file. Returns whether more may be ready for release.
@@ -750,7 +750,7 @@ impl<D: Disk> LogThread<D> {
             None => Some(persisted),
         };
         if let Some(persisted) = left {
-            self.life.tell(persisted);
+            self.life.send_event(persisted);
         }
         Ok(())
     }
@@ -775,13 +775,13 @@ fn read_thread<F: DiskFile>(
                 let alarm = lock(shared).alarm.clone();
                 let report = |number| alarm.damage().report(DataFile::Segment(number), &what);
                 if !is_optional || !segment.is_some_and(report) {
-                    return life.tell(Event::Failed { what });
+                    return life.send_event(Event::Failed { what });
                 }
                 std::thread::sleep(DAMAGED_READ_PAUSE);
                 Ok(Vec::new())
             }
         };
-        life.tell(Event::LogRead { token: read.token, result });
+        life.send_event(Event::LogRead { token: read.token, result });
     }
 }
 
@@ -826,7 +826,7 @@ fn snapshot_thread<D: Disk>(
                 match snapshots.write(&meta, source.0) {
                     Ok(bytes) => {
                         log::info!("wrote a snapshot at {index}: {bytes} bytes");
-                        life.tell(Event::SnapshotWritten { meta, bytes });
+                        life.send_event(Event::SnapshotWritten { meta, bytes });
                     }
                     Err(error) if error.is_out_of_space() => {
                         log::warn!("the snapshot at {index} is postponed until it fits: {error}");
@@ -842,7 +842,7 @@ fn snapshot_thread<D: Disk>(
                     }
                     Err(error) => {
                         let what = format!("a snapshot cannot be written: {error}");
-                        return life.tell(Event::Failed { what });
+                        return life.send_event(Event::Failed { what });
                     }
                 }
                 Ok(())
@@ -850,7 +850,7 @@ fn snapshot_thread<D: Disk>(
         };
         if let Some(error) = removed.err().filter(|error| !error.is_missing()) {
             let what = format!("an old snapshot cannot be removed: {error}");
-            return life.tell(Event::Failed { what });
+            return life.send_event(Event::Failed { what });
         }
     }
 }

@@ -32,13 +32,13 @@ pub struct Authority {
     until: i64,
 }
 
-fn told(error: &rcgen::Error) -> String {
+fn describe_error(error: &rcgen::Error) -> String {
     error.to_string()
 }
 
 /// Generates a P-256 key. The default of rcgen is P-384, which doubles the cost of a handshake.
 fn new_key() -> Result<KeyPair, String> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| told(&error))
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| describe_error(&error))
 }
 
 /// Returns certificate parameters. Validity starts yesterday, to allow for clock skew. It ends no
@@ -50,7 +50,7 @@ fn begin(
     years: i64,
     until: i64,
 ) -> Result<CertificateParams, String> {
-    let mut params = CertificateParams::new(names).map_err(|error| told(&error))?;
+    let mut params = CertificateParams::new(names).map_err(|error| describe_error(&error))?;
     params.distinguished_name.push(DnType::CommonName, common);
     let now = i64::try_from(now.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let now = now.ok_or("the clock of this host is wrong")?.to_zoned(TimeZone::UTC);
@@ -83,7 +83,7 @@ pub fn new_authority(now: Millis) -> Result<Pair, String> {
     let mut params = begin(Vec::new(), &name, now, AUTHORITY_YEARS, i64::MAX)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let certificate = params.self_signed(&key).map_err(|error| told(&error))?;
+    let certificate = params.self_signed(&key).map_err(|error| describe_error(&error))?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
@@ -119,12 +119,13 @@ impl Authority {
         }
         let issuer = Issuer::from_ca_cert_pem(&pair.certificate, key);
         let until = end_of(&first)?;
-        Ok(Self { issuer: issuer.map_err(|error| told(&error))?, until })
+        Ok(Self { issuer: issuer.map_err(|error| describe_error(&error))?, until })
     }
 
     fn sign(&self, params: &CertificateParams) -> Result<Pair, String> {
         let key = new_key()?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(|error| told(&error))?;
+        let certificate =
+            params.signed_by(&key, &self.issuer).map_err(|error| describe_error(&error))?;
         Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
@@ -148,19 +149,20 @@ impl Authority {
         host: &str,
         now: Millis,
     ) -> Result<String, String> {
-        let asked =
-            CertificateSigningRequestParams::from_pem(request).map_err(|error| told(&error))?;
+        let asked = CertificateSigningRequestParams::from_pem(request)
+            .map_err(|error| describe_error(&error))?;
         // Only the request's public key is used.
         let certificate =
             node(id, host, now, self.until)?.signed_by(&asked.public_key, &self.issuer);
-        Ok(certificate.map_err(|error| told(&error))?.pem())
+        Ok(certificate.map_err(|error| describe_error(&error))?.pem())
     }
 }
 
 /// Returns a signing request and its new private key.
 pub fn request() -> Result<(String, String), String> {
     let key = new_key()?;
-    let params = CertificateParams::new(Vec::<String>::new()).map_err(|error| told(&error))?;
+    let params =
+        CertificateParams::new(Vec::<String>::new()).map_err(|error| describe_error(&error))?;
     let request = params.serialize_request(&key).and_then(|request| request.pem());
-    Ok((request.map_err(|error| told(&error))?, key.serialize_pem()))
+    Ok((request.map_err(|error| describe_error(&error))?, key.serialize_pem()))
 }

@@ -60,14 +60,14 @@ pub async fn reach<T, A: Future<Output = io::Result<T>>>(
                 failures.push((addr, error));
             }
             // No attempt is running, and no address is left.
-            Ok(None) => return Err(in_words(failures)),
+            Ok(None) => return Err(combine_failures(failures)),
             Err(_stagger) => {}
         }
     }
 }
 
 /// Combines the failures in a fixed order, so that a logger can detect repeats.
-fn in_words(mut failures: Vec<(SocketAddr, io::Error)>) -> io::Error {
+fn combine_failures(mut failures: Vec<(SocketAddr, io::Error)>) -> io::Error {
     let Some(last) = failures.pop() else { return io::Error::other("the name has no address") };
     if failures.is_empty() {
         return last.1;

@@ -201,11 +201,11 @@ fn own(certificate: &[u8], key: &[u8]) -> Result<OwnCertificate, String> {
 }
 
 /// Starts a client configuration that trusts these issuers.
-fn believing(
-    believed: TrustedIssuers,
+fn client_builder(
+    trusted: TrustedIssuers,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
     let provider = provider();
-    let verifier = Verifier { believed, provider: Arc::clone(&provider) };
+    let verifier = Verifier { trusted, provider: Arc::clone(&provider) };
     let config =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.map_err(|error| error.to_string())?;
@@ -230,7 +230,7 @@ impl Connector {
     /// private key. All inputs are PEM.
     pub fn new(ca: &[u8], shown: Option<(&[u8], &[u8])>) -> Result<Self, String> {
         let roots = authority(ca).map_err(|why| format!("the CA file: {why}"))?;
-        let config = believing(TrustedIssuers::Authority(verifier_of(roots, &provider())?))?;
+        let config = client_builder(TrustedIssuers::Authority(verifier_of(roots, &provider())?))?;
         let config = match shown {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -243,7 +243,7 @@ impl Connector {
 
     /// Trusts the CA with this SHA-256 hash. The peer must include that CA in its chain.
     pub fn pinned(authority: &[u8]) -> Result<Self, String> {
-        let config = believing(TrustedIssuers::Hash(authority.to_vec()))?;
+        let config = client_builder(TrustedIssuers::Hash(authority.to_vec()))?;
         Ok(Self::of(config.with_no_client_auth(), OrPlain::Never))
     }
 
@@ -251,7 +251,7 @@ impl Connector {
     /// send data.
     #[cfg(feature = "server")]
     pub(in crate::transport) fn unverified() -> Result<Self, String> {
-        Ok(Self::of(believing(TrustedIssuers::Anybody)?.with_no_client_auth(), OrPlain::Never))
+        Ok(Self::of(client_builder(TrustedIssuers::Anybody)?.with_no_client_auth(), OrPlain::Never))
     }
 
     fn of(config: ClientConfig, or_plain: OrPlain) -> Self {
@@ -400,7 +400,7 @@ enum TrustedIssuers {
 /// Accepts a node's certificate at any address. Any other certificate must match the host name.
 #[derive(Debug)]
 struct Verifier {
-    believed: TrustedIssuers,
+    trusted: TrustedIssuers,
     provider: Arc<CryptoProvider>,
 }
 
@@ -413,7 +413,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let (verifier, between) = match &self.believed {
+        let (verifier, between) = match &self.trusted {
             TrustedIssuers::Authority(verifier) => (Arc::clone(verifier), between),
             #[cfg(feature = "server")]
             TrustedIssuers::Anybody => return Ok(ServerCertVerified::assertion()),

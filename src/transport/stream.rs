@@ -97,11 +97,11 @@ impl Stream {
 
     /// Closes the write side. The socket is shut down even if the TLS close fails.
     pub async fn end_writing(&self) -> io::Result<()> {
-        let said = match self.tls {
+        let notified = match self.tls {
             Some(_) => (&mut &*self).close().await,
             None => Ok(()),
         };
-        self.socket.shutdown(Shutdown::Write).and(said)
+        self.socket.shutdown(Shutdown::Write).and(notified)
     }
 }
 

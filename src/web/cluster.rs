@@ -18,7 +18,7 @@ const FRESH: Duration = Duration::from_millis(500);
 
 /// How long to wait for the leader before using this node's view. The timeout is short because a
 /// user is waiting.
-const PATIENCE: Duration = Duration::from_millis(800);
+const STATUS_WAIT: Duration = Duration::from_millis(800);
 
 /// The last status with its findings, and when it was fetched.
 #[derive(Debug, Default)]
@@ -40,8 +40,8 @@ impl Cluster {
             return Ok(health.clone());
         }
         let asked =
-            client.call(Request::GetHealth { local: false }, CallOptions::timeout(PATIENCE));
-        let reply = match timeout(PATIENCE, asked).await {
+            client.call(Request::GetHealth { local: false }, CallOptions::timeout(STATUS_WAIT));
+        let reply = match timeout(STATUS_WAIT, asked).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => {
                 let own = Request::GetHealth { local: true };

@@ -60,10 +60,10 @@ fn give(dir: &Path, asked: &Asked, now: Millis) -> Result<Given, String> {
     if now.0 > invitation.until_ms {
         return Err(NO_TICKET.into());
     }
-    let told = |error: io::Error| format!("cannot read ca.crt or ca.key: {error}\n");
+    let describe_error = |error: io::Error| format!("cannot read ca.crt or ca.key: {error}\n");
     let pair = Pair {
-        certificate: fs::read_to_string(dir.join(CA)).map_err(told)?,
-        key: fs::read_to_string(dir.join(CA_KEY)).map_err(told)?,
+        certificate: fs::read_to_string(dir.join(CA)).map_err(describe_error)?,
+        key: fs::read_to_string(dir.join(CA_KEY)).map_err(describe_error)?,
     };
     let node = NodeId(invitation.node);
     let made = Authority::new(&pair)?.node_for(&asked.request, node, &invitation.host, now)?;

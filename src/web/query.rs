@@ -157,13 +157,13 @@ mod tests {
     #[test]
     fn invalid_duplicate_and_unknown_parameters_are_named() {
         let mut query = Query::new(b"after=zz&limit=1&limit=2&stauts=running");
-        let said = |refusal: Refusal| refusal.message;
-        assert!(said(query.get::<JobId>("after").unwrap_err()).starts_with("after=zz: "));
-        assert_eq!(said(query.get::<u32>("limit").unwrap_err()), "limit is given twice");
+        let message_of = |refusal: Refusal| refusal.message;
+        assert!(message_of(query.get::<JobId>("after").unwrap_err()).starts_with("after=zz: "));
+        assert_eq!(message_of(query.get::<u32>("limit").unwrap_err()), "limit is given twice");
         assert!(query.end().is_err());
         let mut query = Query::new(b"stauts=running");
         assert_eq!(query.text("status").unwrap(), None);
-        let why = said(query.end().unwrap_err());
+        let why = message_of(query.end().unwrap_err());
         assert_eq!(why, "unknown parameter `stauts` (known: `status`)");
     }
 }

@@ -24,8 +24,8 @@ pub fn consistency(query: &mut Query) -> Result<Consistency, Refusal> {
     let min =
         query.by("min_index", values::entry)?.map(|index| Consistency::MinIndex(Index(index)));
     let at = query.by("at_index", values::entry)?.map(|index| Consistency::AtIndex(Index(index)));
-    let mut said = [word, min, at].into_iter().flatten();
-    match (said.next(), said.next()) {
+    let mut given = [word, min, at].into_iter().flatten();
+    match (given.next(), given.next()) {
         (how, None) => Ok(how.unwrap_or(Consistency::Linearizable)),
         (_, Some(_)) => {
             Err(Refusal::invalid("specify only one of consistency, min_index and at_index"))

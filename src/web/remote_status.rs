@@ -8,13 +8,13 @@ use futures::{AsyncReadExt, AsyncWriteExt};
 use crate::net::connection;
 use crate::net::shared::Ctx;
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// Fetches a node's metrics. The request does not count as a scrape.
 pub(super) async fn metrics(ctx: &Ctx, address: &str) -> Result<String, String> {
-    let asked = timeout(PATIENCE, async {
+    let asked = timeout(STATUS_WAIT, async {
         let mut stream = connection::dial(ctx, address).await?;
         stream.write_all(b"metrics\n").await?;
         let mut text = String::new();

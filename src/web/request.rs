@@ -53,7 +53,7 @@ pub struct Call {
 }
 
 /// Maximum body size that is parsed inline. Larger bodies are parsed on a blocking thread.
-const PARSED_AT_ONCE: usize = 64 << 10;
+const INLINE_PARSE_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum number of larger bodies that are parsed concurrently. A parser makes several copies.
 const PARSERS_MAX: usize = 2;
@@ -206,7 +206,7 @@ impl Call {
         parser: impl FnOnce(&[u8]) -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
         let body = self.body().await?;
-        if body.len() <= PARSED_AT_ONCE {
+        if body.len() <= INLINE_PARSE_BYTES_MAX {
             return parser(&body);
         }
         // The blocking task owns the permit, because the caller may be cancelled.

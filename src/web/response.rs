@@ -21,7 +21,7 @@ pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const PAST_CACHED: HeaderValue = HeaderValue::from_static("private, max-age=3600");
 
 /// The default retry delay for a rejection.
-const AGAIN_MS: u64 = 1000;
+const RETRY_DELAY_MS: u64 = 1000;
 
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 
@@ -111,7 +111,7 @@ pub fn refused_with(status: StatusCode, refusal: &Refusal) -> Response {
     let Refusal { code, message, unknown, retry_after_ms, item, .. } = refusal;
     let is_later =
         matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-    let retry_after_ms = retry_after_ms.or(is_later.then_some(AGAIN_MS));
+    let retry_after_ms = retry_after_ms.or(is_later.then_some(RETRY_DELAY_MS));
     let shape = RefusalShape {
         code: code.as_str(),
         message: &abridged(message),

@@ -176,7 +176,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
     }
     let pass = match head.extensions.get() {
         Some(Admitted(Ok(pass))) => Arc::clone(pass),
-        Some(Admitted(Err(refusal))) => return stranger(refusal, is_api),
+        Some(Admitted(Err(refusal))) => return reject_caller(refusal, is_api),
         None => return response::refused(&Refusal::internal("the request was not authenticated")),
     };
     let pass = match Attempt::of(&pass) {
@@ -184,7 +184,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
         Some(attempt) => {
             match check_job_route(&ctx, attempt, &head.method, head.uri.path()).await {
                 Ok(()) => Arc::new(Pass::full("")),
-                Err(refusal) => return stranger(&refusal, is_api),
+                Err(refusal) => return reject_caller(&refusal, is_api),
             }
         }
     };
@@ -239,7 +239,7 @@ fn job_of_route(own: JobId, method: &Method, path: &str) -> Option<JobId> {
 }
 
 /// Rejects a caller. For a page, the browser prompts for the token as a password.
-fn stranger(refusal: &Refusal, is_api: bool) -> Response {
+fn reject_caller(refusal: &Refusal, is_api: bool) -> Response {
     let mut answer = response::refused(refusal);
     if refusal.code == Code::Unauthenticated {
         let how = if is_api { "Bearer" } else { r#"Basic realm="raftq", charset="UTF-8""# };

@@ -11,7 +11,7 @@ use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::InputPage;
 use crate::jobs::dependencies::workflow::Workflow;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::record::JobRecord;
@@ -275,7 +275,7 @@ impl QueueView {
             self.paused_ms.map(|_| "paused".to_owned()),
             self.draining_ms.map(|_| "draining".to_owned()),
             self.limit.map(|limit| format!("limit={limit}")),
-            self.rate.map(|rate| format!("rate={}/{}", rate.count, in_words(rate.per_ms))),
+            self.rate.map(|rate| format!("rate={}/{}", rate.count, format_ms(rate.per_ms))),
             self.retain.map(|rule| format!("keep({})", rule.in_words())),
         ];
         let rules: Vec<String> = rules.into_iter().flatten().collect();

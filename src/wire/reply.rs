@@ -44,7 +44,7 @@ const LIST_OVERHEAD_BYTES: usize = 1024;
 const LIST_BYTES_MAX: usize = BODY_BYTES_MAX - LIST_OVERHEAD_BYTES;
 
 /// Retry delay for jobs that did not fit in a response.
-const REST_AFTER_MS: u64 = 1;
+const REMAINDER_RETRY_MS: u64 = 1;
 
 impl Reply {
     #[must_use]
@@ -596,7 +596,7 @@ fn line_bytes_max(line: &LogLine) -> usize {
 
 /// Returns the result for an awaited job that a response has no room for.
 pub(crate) fn did_not_fit() -> Refusal {
-    Refusal::exhausted("this job did not fit in the response: request it again", REST_AFTER_MS)
+    Refusal::exhausted("this job did not fit in the response: request it again", REMAINDER_RETRY_MS)
 }
 
 /// Returns the bytes that the jobs may take in a response to a wait for `count` jobs.

@@ -20,7 +20,7 @@ use crate::worker::guard_protocol::{
     Configure, Event, Look, Measurement, Order, Prolong, Settings, read_event,
 };
 use crate::worker::huge_pages;
-use crate::worker::orphans::{Orphans, end_commands, end_survivors, write_down};
+use crate::worker::orphans::{Orphans, end_commands, end_survivors, record_guard_name};
 use crate::worker::proc::{ENV_ATTEMPT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE};
 
 /// This binary, even if its file has been replaced or removed.
@@ -111,7 +111,7 @@ impl Link {
         let name = format!("{:016x}", fastrand::u64(..));
         if let Some(notes) = notes {
             end_survivors(notes);
-            write_down(notes, &name);
+            record_guard_name(notes, &name);
         }
         let mut command = Command::new(file_of(program));
         let variables = piped_variables::withhold(arguments, &mut command);
@@ -126,7 +126,7 @@ impl Link {
             .envs(search_path(program).map(|path| ("PATH", path)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
-        let mut child = huge_pages::left_on(|| command.spawn())?;
+        let mut child = huge_pages::with_original_setting(|| command.spawn())?;
         let pid = Pid::from_child(&child);
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(io::Error::other("the guard was started without its pipes"));

@@ -184,7 +184,7 @@ fn parse(text: &str) -> Option<&str> {
 }
 
 /// Records the name of the next guard, so that the node's next start can find its orphans.
-pub(super) fn write_down(notes: &Path, name: &str) {
+pub(super) fn record_guard_name(notes: &Path, name: &str) {
     let path = notes.join(NOTE);
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
     if let Err(error) = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes())) {

@@ -71,7 +71,7 @@ fn write(notes: &Path, secret: ProcessSecret) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::worker::orphans::{NOTE, write_down};
+    use crate::worker::orphans::{NOTE, record_guard_name};
 
     #[test]
     fn secret_is_reused_only_if_the_previous_commands_are_gone() {
@@ -80,7 +80,7 @@ mod tests {
         fs::create_dir_all(&copy).unwrap();
         let first = obtain(Some(&dir)).unwrap();
         assert_eq!(fs::metadata(dir.join(NAME)).unwrap().mode() & 0o777, 0o600);
-        write_down(&dir, &format!("{:016x}", fastrand::u64(..)));
+        record_guard_name(&dir, &format!("{:016x}", fastrand::u64(..)));
         assert_eq!(obtain(Some(&dir)), Some(first));
         for name in [NAME, NOTE] {
             fs::copy(dir.join(name), copy.join(name)).unwrap();

@@ -318,7 +318,7 @@ impl Driver {
             status.running.store(self.supervisor.running(), Ordering::Relaxed);
             self.configure_guard();
             actions.into_iter().for_each(|action| self.execute(action));
-            if let Some(report) = self.supervisor.ended_with() {
+            if let Some(report) = self.supervisor.stop_report() {
                 if let Some(pending_save) = self.pending_save.take() {
                     pending_save.await;
                 }

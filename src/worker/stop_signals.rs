@@ -19,7 +19,7 @@ const ECHO_TIME: Duration = Duration::from_millis(50);
 const INIT_ECHO_TIME: Duration = Duration::from_millis(500);
 
 /// Returns the signals as they arrive, without duplicates of the first stop signal.
-pub(crate) fn without_echoes(signals: &mut Signals) -> impl Iterator<Item = i32> {
+pub(crate) fn debounced(signals: &mut Signals) -> impl Iterator<Item = i32> {
     let is_this_program = || fs::read_link("/proc/1/exe").ok() == std::env::current_exe().ok();
     let has_init = getppid().is_some_and(|parent| parent.is_init()) && is_this_program();
     let echo_time = if has_init { INIT_ECHO_TIME } else { ECHO_TIME };

@@ -22,10 +22,10 @@ use crate::types::{
 use crate::wire::message::{Reply, Request};
 
 /// Jobs per entry while the queue is built.
-const TOGETHER: usize = 1_000;
+const JOBS_PER_ENTRY: usize = 1_000;
 
 /// The wall time at which each queue is built.
-const MADE_MS: u64 = 1_000_000;
+const BUILT_AT_MS: u64 = 1_000_000;
 
 pub(crate) fn id(number: u64) -> JobId {
     JobId::new(Millis(number), 7)
@@ -78,7 +78,7 @@ impl Fixture {
     }
 
     pub(crate) fn apply(&mut self, command: Command) -> Outcome {
-        let stamped = Stamped { now: Millis(MADE_MS), command };
+        let stamped = Stamped { now: Millis(BUILT_AT_MS), command };
         self.0.apply(self.0.applied_index().next(), &stamped).outcome
     }
 
@@ -91,7 +91,7 @@ impl Fixture {
 
     pub(crate) fn submit(&mut self, jobs: impl IntoIterator<Item = NewJob>) {
         let jobs: Vec<NewJob> = jobs.into_iter().collect();
-        for some in jobs.chunks(TOGETHER) {
+        for some in jobs.chunks(JOBS_PER_ENTRY) {
             self.apply(Command::SubmitJob(some.to_vec()));
         }
     }
@@ -105,7 +105,7 @@ impl Fixture {
     }
 
     pub(crate) fn cancel(&mut self, numbers: impl IntoIterator<Item = u64>) {
-        for some in ids(numbers).chunks(TOGETHER) {
+        for some in ids(numbers).chunks(JOBS_PER_ENTRY) {
             self.apply(Command::CancelJob(some.to_vec()));
         }
     }
@@ -175,7 +175,7 @@ impl Node {
             snapshot_bytes: 0,
             seed: 1,
         };
-        let turn = Turn { now: Ticks(0), wall: Millis(MADE_MS) };
+        let turn = Turn { now: Ticks(0), wall: Millis(BUILT_AT_MS) };
         let replica = Replica::new(config, boot, machine, turn);
         let (longest, replies) = (Cost::default(), Vec::new());
         let mut node = Self { replica, now: 0, longest, replies };
@@ -195,7 +195,7 @@ impl Node {
     /// Runs turns until the replica is idle.
     fn turns(&mut self, mut inputs: Vec<Input<u64>>) {
         loop {
-            let wall = Millis(MADE_MS + self.now * 10);
+            let wall = Millis(BUILT_AT_MS + self.now * 10);
             let turn = Turn { now: Ticks(self.now), wall };
             let out = self.longest.measure(|| self.replica.turn(turn, inputs));
             for (_, answer) in out.answers {

@@ -122,7 +122,7 @@ fn waited_for(jobs: u64) -> Fixture {
 
 /// Alternately builds batch members and jobs that depend on the batch. Each member has a waiting
 /// prerequisite.
-fn woven(jobs: u64, count: usize) -> Vec<NewJob> {
+fn interleaved_jobs(jobs: u64, count: usize) -> Vec<NewJob> {
     let new = |at| match at % 2 {
         0 => member(100 + jobs + at, 1, [3]),
         _ => job(100 + jobs + at, "default", after([1])),
@@ -130,21 +130,21 @@ fn woven(jobs: u64, count: usize) -> Vec<NewJob> {
     (0..count as u64).map(new).collect()
 }
 
-fn all_taken(reply: &Reply) {
+fn assert_all_accepted(reply: &Reply) {
     let Reply::SubmittedBatch(results) = reply else { panic!("{reply:?}") };
     assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
 fn members(jobs: u64) -> Cost {
     let mut node = Node::new(waited_for(jobs));
-    let new = woven(jobs, BATCH_JOBS_MAX);
-    node.longest(|node| all_taken(&node.ask(Request::SubmitBatch(new))))
+    let new = interleaved_jobs(jobs, BATCH_JOBS_MAX);
+    node.longest(|node| assert_all_accepted(&node.ask(Request::SubmitBatch(new))))
 }
 
 fn together(jobs: u64) -> Cost {
     let mut node = Node::new(waited_for(jobs));
-    let new = woven(jobs, ATOMIC_JOBS_MAX);
-    node.longest(|node| all_taken(&node.ask(Request::SubmitAtomic(new))))
+    let new = interleaved_jobs(jobs, ATOMIC_JOBS_MAX);
+    node.longest(|node| assert_all_accepted(&node.ask(Request::SubmitAtomic(new))))
 }
 
 fn backwards(jobs: u64) -> Cost {
@@ -171,7 +171,7 @@ fn members_of_many(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Cost {
             let new = (0..BATCHES).map(|at| member(first + at, CALLBACK + at % batches, [3]));
             let reply = node.ask(Request::SubmitAtomic(new.collect()));
             if !matches!(&reply, Reply::Refused(no) if no.message.contains("fewer batches")) {
-                return all_taken(&reply);
+                return assert_all_accepted(&reply);
             }
             batches /= 2;
             first += BATCHES;
@@ -231,7 +231,7 @@ fn crowded_one(jobs: u64) -> Cost {
 fn payloads(jobs: u64) -> Cost {
     let mut node = Node::new(Fixture::with((0..jobs).map(|number| payload(number, 100))));
     let new = (0..ATOMIC_JOBS_MAX as u64).map(|at| payload(jobs + at, 1_900)).collect();
-    node.longest(|node| all_taken(&node.ask(Request::SubmitAtomic(new))))
+    node.longest(|node| assert_all_accepted(&node.ask(Request::SubmitAtomic(new))))
 }
 
 fn tagged(number: u64, queue: &str) -> NewJob {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::cli::backup::new_cluster::{DataDir, NewClusterArgs, when};
+use crate::cli::backup::new_cluster::{DataDir, NewClusterArgs, format_time_and_age};
 use crate::cli::backup::save::SaveArgs;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::Out;
@@ -135,8 +135,8 @@ fn inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
     let texts = [
         ("cluster", head.cluster.to_string()),
         ("members", plain(&members.join(","))),
-        ("taken", when(head.taken_ms)),
-        ("last entry", when(machine.wall())),
+        ("taken", format_time_and_age(head.taken_ms)),
+        ("last entry", format_time_and_age(machine.wall())),
         ("stale", if head.is_stale { "yes: no leader confirmed it" } else { "no" }.into()),
     ];
     let mut lines = texts.into_iter().chain(numbers.map(|(key, it)| (key, it.to_string())));

@@ -203,7 +203,7 @@ fn notes(origin: &Head, machine: &Machine, rebased: &Rebased) -> Vec<String> {
         format!(
             "The data is from {}. Jobs that were submitted after that time are missing, and jobs \
              that ran after it will run again.",
-            when(origin.taken_ms)
+            format_time_and_age(origin.taken_ms)
         ),
         format!("{} jobs were running, and those attempts were interrupted.", rebased.interrupted),
         format!("New fences are above {}.", rebased.fence_floor),
@@ -238,7 +238,7 @@ pub(in crate::cli) fn next_steps(path: &Path, addr: &str) -> String {
 }
 
 /// Formats a time with its age, so that the user notices a wrong file or a wrong clock.
-pub(in crate::cli) fn when(at: Millis) -> String {
+pub(in crate::cli) fn format_time_and_age(at: Millis) -> String {
     let now = clock::wall();
     let age = match now.0.abs_diff(at.0) / 1000 {
         seconds @ ..120 => format!("{seconds} s"),

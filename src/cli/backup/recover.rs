@@ -11,7 +11,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::backup::new_cluster::{DataDir, NewClusterArgs, next_steps, quoted, when};
+use crate::cli::backup::new_cluster::{
+    DataDir, NewClusterArgs, format_time_and_age, next_steps, quoted,
+};
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::collections;
@@ -95,7 +97,7 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
         }
     }
     let mut all =
-        dirs.iter().map(|dir| look(dir, dirs.len() == 1)).collect::<Result<Vec<_>, _>>()?;
+        dirs.iter().map(|dir| inspect(dir, dirs.len() == 1)).collect::<Result<Vec<_>, _>>()?;
     // Prefer the log that would win an election (Raft paper §5.4.1).
     collections::sort_by_key(&mut all, |it| std::cmp::Reverse((it.last_term, it.head.index)));
     let best = all.first().ok_or_else(|| Failure::usage("specify a data directory"))?;
@@ -145,7 +147,7 @@ fn read(dir: &DataDir) -> Result<Survivor<File>, Failure> {
     })
 }
 
-fn look(dir: &DataDir, keeps: bool) -> Result<Found<'_>, Failure> {
+fn inspect(dir: &DataDir, keeps: bool) -> Result<Found<'_>, Failure> {
     let survivor = read(dir)?;
     let head = Head { taken_ms: survivor.machine.wall(), ..survivor.head() };
     let can_vote = survivor.can_vote();
@@ -177,7 +179,7 @@ fn finish(dir: &DataDir, is_dry: bool) -> Outcome {
         ));
     }
     new_cluster::finish(&dir.disk).map_err(|error| Failure::at(path, error))?;
-    let head = look(dir, false)?.head;
+    let head = inspect(dir, false)?.head;
     narrate(&format!(
         "raftq: finished the interrupted step: {} is node {} of the new cluster {}, with {}",
         path.display(),
@@ -209,7 +211,11 @@ fn show(all: &[Found<'_>], json: bool, out: &mut Out) -> Result<(), Failure> {
             }))?;
         }
         let numbers = [head.node.0, last_term.0, head.index.0, commit_index.0, head.jobs];
-        let words = [when(head.taken_ms), if place == 0 { "yes" } else { "no" }.into(), data];
+        let words = [
+            format_time_and_age(head.taken_ms),
+            if place == 0 { "yes" } else { "no" }.into(),
+            data,
+        ];
         table.row(numbers.iter().map(u64::to_string).chain(words).collect());
     }
     if !json {

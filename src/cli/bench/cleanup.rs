@@ -22,7 +22,7 @@ const CANCELLED_AT_ONCE: u64 = 250;
 
 /// The suggested cleanup command cancels this many jobs per second. The queue's retention rule
 /// purges the jobs 5 s later.
-const LEFT_AT_ONCE: u64 = 1000;
+const CANCEL_RATE: u64 = 1000;
 
 /// How long to keep cancelling jobs after a signal. The current request is allowed to finish.
 const CANCELLING_MAX: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ pub struct Run {
     /// Raised by SIGINT and SIGTERM.
     pub stop: Stop,
     /// The time of the first cancellation after a signal.
-    hurried_at: OnceLock<Duration>,
+    first_cancel_at: OnceLock<Duration>,
 }
 
 impl Run {
@@ -47,8 +47,8 @@ impl Run {
                 return Ok(());
             }
             if self.stop.signal().is_some() {
-                let hurried_at = *self.hurried_at.get_or_init(monotonic);
-                if monotonic().saturating_sub(hurried_at) > CANCELLING_MAX {
+                let first_cancel_at = *self.first_cancel_at.get_or_init(monotonic);
+                if monotonic().saturating_sub(first_cancel_at) > CANCELLING_MAX {
                     let why = format!("not all jobs could be cancelled in {CANCELLING_MAX:?}");
                     return Err(Failure::other(why));
                 }
@@ -68,7 +68,8 @@ impl Run {
 
 /// Runs a measurement and then cleans up. A signal stops the measurement with an error.
 pub fn measured(session: Option<&Session>, measure: impl FnOnce(&Run) -> Outcome) -> Outcome {
-    let run = Run { traces: Traces::default(), stop: Stop::default(), hurried_at: OnceLock::new() };
+    let run =
+        Run { traces: Traces::default(), stop: Stop::default(), first_cancel_at: OnceLock::new() };
     let program = session.map_or_else(|| "raftq".into(), Session::program);
     listen(&run, program.clone())?;
     let outcome = measure(&run);
@@ -106,7 +107,7 @@ fn left(traces: &Traces, program: &str) -> Vec<String> {
         ));
         lines.push(format!(
             "{program} queue retain {QUEUE} --count 0; {program} list --queue {QUEUE} --status pending --limit {jobs} | \
-             grep -oE '^[0-9a-f]{{32}}' | xargs -rn {LEFT_AT_ONCE} | while read -r IDS; do {program} cancel $IDS; \
+             grep -oE '^[0-9a-f]{{32}}' | xargs -rn {CANCEL_RATE} | while read -r IDS; do {program} cancel $IDS; \
              sleep 1; done >/dev/null"
         ));
     }

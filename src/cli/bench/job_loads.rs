@@ -35,22 +35,22 @@ use crate::types::JobId;
 const SUBMITTERS: usize = 16;
 
 /// Timeout for finding a leader. Also limits the wait for remaining work at the end.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long workers may take to finish the last jobs before the jobs are cancelled.
 const SETTLING_MAX: Duration = Duration::from_secs(2);
 
 /// Timeout of one status request during a failover.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Payload size for `bench latency`.
 const LATENCY_BYTES: usize = 256;
 
 /// Polling interval.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A submitting thread checks for a stop request at least this often.
-const HALT_LOOK: Duration = Duration::from_millis(200);
+const HALT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Timeout of a submit during a failover, including retries.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -180,10 +180,10 @@ impl Workers {
 fn until(stop: &Stop, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), Failure> {
     let since = monotonic();
     while !holds() {
-        if monotonic().saturating_sub(since) > PATIENCE {
-            return Err(failed(format!("timed out after {PATIENCE:?} waiting until {what}")));
+        if monotonic().saturating_sub(since) > LEADER_TIMEOUT {
+            return Err(failed(format!("timed out after {LEADER_TIMEOUT:?} waiting until {what}")));
         }
-        stop.sleep(LOOK).map_err(failed)?;
+        stop.sleep(POLL_INTERVAL).map_err(failed)?;
     }
     Ok(())
 }
@@ -229,7 +229,7 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
     // Let the workers finish first, so that fewer jobs have to be cancelled.
     let since = monotonic();
     while done() < run.traces.jobs_count() && monotonic().saturating_sub(since) < SETTLING_MAX {
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
     let measured = ran.map_err(failed)?;
     until(&run.stop, "the last jobs are done", || done() >= measured.done_ever)?;
@@ -287,7 +287,7 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
 
 /// Submits at a steady rate from several threads, and returns each thread's results. A slow submit
 /// delays later submits, so latency is measured from each submit's scheduled time.
-fn steadily<T: Send + 'static>(
+fn submit_at_rate<T: Send + 'static>(
     client: &Client,
     rate: u16,
     halt: &Arc<AtomicBool>,
@@ -304,8 +304,8 @@ fn steadily<T: Send + 'static>(
                 while !halt.load(Ordering::Relaxed) {
                     let due = begin + every * number;
                     let wait = due.saturating_sub(monotonic());
-                    thread::sleep(wait.min(HALT_LOOK));
-                    if wait <= HALT_LOOK {
+                    thread::sleep(wait.min(HALT_CHECK_INTERVAL));
+                    if wait <= HALT_CHECK_INTERVAL {
                         made.push(submit(&client, due));
                         number += u32::try_from(SUBMITTERS).unwrap_or(1);
                     }
@@ -352,22 +352,22 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
         counts.then(|| (monotonic().saturating_sub(due), result.is_ok()))
     };
     let halt = Arc::new(AtomicBool::new(false));
-    let threads = steadily(&client, args.rate, &halt, submit)?;
+    let threads = submit_at_rate(&client, args.rate, &halt, submit)?;
     let slept = run.stop.sleep(load::seconds(2) + load::seconds(args.secs));
     halt.store(true, Ordering::Relaxed);
-    let told: Vec<(Duration, bool)> = joined(threads)?.into_iter().flatten().collect();
+    let outcomes: Vec<(Duration, bool)> = joined(threads)?.into_iter().flatten().collect();
     slept.map_err(failed)?;
-    let good = told.iter().filter(|(_, is_good)| *is_good).count();
+    let good = outcomes.iter().filter(|(_, is_good)| *is_good).count();
     let count = || delivered.lock().unwrap_or_else(PoisonError::into_inner).len();
     until(&run.stop, "every job was delivered", || count() >= good as u64)?;
     workers.stop()?;
     client.close();
     let mut acknowledged = latencies();
-    for (took, _) in told.iter().filter(|(_, is_good)| *is_good) {
+    for (took, _) in outcomes.iter().filter(|(_, is_good)| *is_good) {
         acknowledged.saturating_record(nanos(*took));
     }
     let delivered = delivered.lock().unwrap_or_else(PoisonError::into_inner);
-    let errors = told.len() - good;
+    let errors = outcomes.len() - good;
     if session.json() {
         let figures = |histogram: &Histogram<u64>| -> Value {
             json!({"p50_ms": millis(histogram, 0.5), "p90_ms": millis(histogram, 0.9),
@@ -420,7 +420,7 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
         let builder = Client::builder().seeds(seeds.iter().cloned()).request_timeout(time);
         builder.build().map_err(failed)
     };
-    let (client, looks) = (client(FAILOVER_TIMEOUT)?, client(LOOK_TIMEOUT)?);
+    let (client, looks) = (client(FAILOVER_TIMEOUT)?, client(STATUS_TIMEOUT)?);
     let submit = |client: &Client, due: Duration| -> (JobId, Duration, Duration, bool) {
         let id = new_id();
         let result = client.submit(Job::payload(QUEUE, vec![7; 256]).id(id));
@@ -431,9 +431,9 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     let mut threads = None;
     let mut kills = Vec::new();
     for number in 1..=args.kills {
-        until(&run.stop, "all nodes have caught up", || whole(&looks))?;
+        until(&run.stop, "all nodes have caught up", || is_healthy(&looks))?;
         if threads.is_none() {
-            threads = Some(steadily(&client, args.rate, &halt, submit)?);
+            threads = Some(submit_at_rate(&client, args.rate, &halt, submit)?);
         }
         run.stop.sleep(Duration::from_secs(2)).map_err(failed)?;
         let mut found = None;
@@ -449,17 +449,18 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
         own.restart(&leader).map_err(failed)?;
     }
     halt.store(true, Ordering::Relaxed);
-    let told = joined(threads.unwrap_or_default())?;
+    let outcomes = joined(threads.unwrap_or_default())?;
     let mut times: Vec<Duration> =
-        told.iter().filter(|(.., is_good)| *is_good).map(|(_, at, ..)| *at).collect();
+        outcomes.iter().filter(|(.., is_good)| *is_good).map(|(_, at, ..)| *at).collect();
     times.sort_unstable();
-    let kept = check_kept(&client, &told)?;
+    let kept = check_kept(&client, &outcomes)?;
     client.close();
     looks.close();
     let gaps: Option<Vec<f64>> =
         kills.iter().map(|kill| Some(longest_gap(&times, *kill)?.as_secs_f64() * 1e3)).collect();
     // A submit that failed after the last acknowledgement means that the last gap had no end.
-    let ends_in_outage = told.iter().any(|(_, at, _, is_good)| !is_good && Some(at) > times.last());
+    let ends_in_outage =
+        outcomes.iter().any(|(_, at, _, is_good)| !is_good && Some(at) > times.last());
     let mut gaps = gaps.filter(|_| !ends_in_outage).ok_or_else(|| {
         failed(
             "cannot measure the failover: acknowledgements had not started before a kill, or did \
@@ -469,10 +470,11 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     collections::sort_by(&mut gaps, f64::total_cmp);
     let (median, worst) = (median(gaps.clone()), gaps.last().copied().unwrap_or_default());
     let mut latency = latencies();
-    told.iter()
+    outcomes
+        .iter()
         .filter(|(.., is_good)| *is_good)
         .for_each(|(_, _, took, _)| latency.saturating_record(nanos(*took)));
-    let errors = told.len() - times.len();
+    let errors = outcomes.len() - times.len();
     if json {
         out.json(&json!({
             "what": "failover", "nodes": args.nodes, "rate": args.rate, "kills": args.kills,
@@ -499,7 +501,7 @@ fn longest_gap(times: &[Duration], kill: Duration) -> Option<Duration> {
     }
     let intervals = times.iter().zip(times.iter().skip(1));
     intervals
-        .filter(|(start, end)| **end + LOOK >= kill && **start <= kill + FAILOVER_WINDOW)
+        .filter(|(start, end)| **end + POLL_INTERVAL >= kill && **start <= kill + FAILOVER_WINDOW)
         .map(|(start, end)| end.saturating_sub(*start))
         .max()
 }
@@ -516,7 +518,7 @@ fn leader(client: &Client) -> Option<String> {
     status.nodes.into_iter().find(|node| Some(node.id) == status.leader).map(|node| node.addr)
 }
 
-fn whole(client: &Client) -> bool {
+fn is_healthy(client: &Client) -> bool {
     client.cluster_status().is_ok_and(|status| {
         status.from_leader
             && status
@@ -529,10 +531,10 @@ fn whole(client: &Client) -> bool {
 /// Checks that every acknowledged job exists, and returns the job count.
 fn check_kept(
     client: &Client,
-    told: &[(JobId, Duration, Duration, bool)],
+    outcomes: &[(JobId, Duration, Duration, bool)],
 ) -> Result<usize, Failure> {
     let ids: Vec<JobId> =
-        told.iter().filter(|(.., is_good)| *is_good).map(|(id, ..)| *id).collect();
+        outcomes.iter().filter(|(.., is_good)| *is_good).map(|(id, ..)| *id).collect();
     for some in ids.chunks(1000) {
         for (id, result) in some.iter().zip(client.cancel(some).map_err(failed)?) {
             result

@@ -35,7 +35,7 @@ use crate::types::QueueName;
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
 /// Default requests in flight per connection.
-const IN_FLIGHT_OF_ONE: usize = 64;
+const IN_FLIGHT_PER_CONNECTION: usize = 64;
 
 /// Maximum default number of connections.
 const CONNECTIONS_MAX: usize = 16;
@@ -122,7 +122,7 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     fn connections(&self) -> usize {
-        let enough = self.in_flight.div_ceil(IN_FLIGHT_OF_ONE).min(CONNECTIONS_MAX);
+        let enough = self.in_flight.div_ceil(IN_FLIGHT_PER_CONNECTION).min(CONNECTIONS_MAX);
         self.args.connections.map_or(enough, usize::from).min(self.in_flight)
     }
 
@@ -162,7 +162,7 @@ impl Plan<'_> {
 
 /// The results for the cluster or the floor. Each value is the median of all rounds.
 #[derive(Clone, Debug)]
-struct Figures {
+struct Medians {
     per_s: f64,
     /// p50, p90, p99, p99.9 and the maximum latency, in milliseconds.
     ms: [f64; 5],
@@ -181,7 +181,7 @@ struct Figures {
 /// The latency quantiles to report.
 const QUANTILES: [f64; 5] = [0.5, 0.9, 0.99, 0.999, 1.0];
 
-impl Figures {
+impl Medians {
     fn of(rounds: &[Round]) -> Self {
         let each = |figure: &dyn Fn(&Round) -> f64| median(rounds.iter().map(figure).collect());
         let known = |figure: &dyn Fn(&Round) -> Option<f64>| {
@@ -289,7 +289,7 @@ fn of_baseline(args: &FloorArgs, json: bool, run: &Run, out: &mut Out) -> Outcom
         narrate(&format!("floor, {in_flight} in flight: round {number} of {repeats}"));
         rounds.push(plan.baseline_round(&group, &run.stop)?);
     }
-    let figures = Figures::of(&rounds);
+    let figures = Medians::of(&rounds);
     if json {
         let mut object = figures.json();
         describe(&mut object, "floor", &plan, nodes);
@@ -417,7 +417,7 @@ fn compare(
     floor: Option<&Group>,
     session: &Session,
     run: &Run,
-) -> Result<(Figures, Option<Figures>), Failure> {
+) -> Result<(Medians, Option<Medians>), Failure> {
     let (mut ours, mut floors) = (Vec::new(), Vec::new());
     let Plan { args, batch, in_flight } = *plan;
     let access = credentials::access()?;
@@ -433,15 +433,15 @@ fn compare(
             floors.push(plan.baseline_round(floor, &run.stop)?);
         }
     }
-    let floors = (!floors.is_empty()).then(|| Figures::of(&floors));
-    Ok((Figures::of(&ours), floors))
+    let floors = (!floors.is_empty()).then(|| Medians::of(&floors));
+    Ok((Medians::of(&ours), floors))
 }
 
 fn show(
     what: &str,
     plan: &Plan<'_>,
     cluster: &Cluster,
-    (ours, floor): (&Figures, Option<&Figures>),
+    (ours, floor): (&Medians, Option<&Medians>),
     json: bool,
     out: &mut Out,
 ) -> Result<(), Failure> {
@@ -453,7 +453,7 @@ fn show(
         let mut object = ours.json();
         describe(&mut object, what, plan, cluster.nodes);
         if let Some(object) = object.as_object_mut() {
-            object.insert("floor".into(), floor.map_or(Value::Null, Figures::json));
+            object.insert("floor".into(), floor.map_or(Value::Null, Medians::json));
             object.insert("share_of_floor".into(), json!(share));
             object.insert("p50_of_floor".into(), json!(p50));
         }

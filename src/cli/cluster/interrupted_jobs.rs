@@ -17,7 +17,7 @@ use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Reply, Request};
 const NAMED_MAX: usize = 10;
 
 /// Timeout of each lookup. The answer of `may-stop` does not depend on them.
-const LOOK_TIME: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns warnings about the jobs that stopping `nodes` would interrupt, one line each.
 pub(super) fn warnings(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Vec<String> {
@@ -57,14 +57,14 @@ fn running(worker: Option<WorkerId>, session: &Session) -> Result<Page, Failure>
     let (status, limit) = (Some(Status::Running), u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX));
     let filter = Filter { status, worker, limit, previews: true, ..Filter::default() };
     let request = Request::ListJobs(Box::new(filter));
-    let reply = session.client().call(request, CallOptions::timeout(LOOK_TIME));
+    let reply = session.client().call(request, CallOptions::timeout(LOOKUP_TIMEOUT));
     session.told(reply.and_then(Page::of), Effect::Reads)
 }
 
 /// Returns the jobs that have a long lease. A cluster below level 8 has none.
 fn leased(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
     let request = Request::ListLeases { job: None, worker: None };
-    let reply = session.client().call(request, CallOptions::timeout(LOOK_TIME));
+    let reply = session.client().call(request, CallOptions::timeout(LOOKUP_TIMEOUT));
     let refusal = reply.as_ref().err().and_then(|error| error.refusal());
     if refusal.is_some_and(|it| it.code == Code::FailedPrecondition) {
         return Ok(BTreeSet::new());

@@ -13,7 +13,7 @@ use crate::cli::support::session::Session;
 use crate::format::number::Number;
 use crate::format::{lease, values};
 use crate::jobs::command::Limits;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::lease::Lease;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::Retain;
@@ -145,9 +145,9 @@ fn show(
     let mut table = Table::new(&[Column::Left("LIMIT"), Column::Left("VALUE")]);
     for (name, value) in [
         ("finished-keep", limits.finished_count_max.to_string()),
-        ("finished-age", in_words(limits.finished_age_ms_max)),
+        ("finished-age", format_ms(limits.finished_age_ms_max)),
         ("finished-bytes", size(limits.finished_bytes_max)),
-        ("dead-age", in_words(limits.dead_age_ms_max)),
+        ("dead-age", format_ms(limits.dead_age_ms_max)),
         ("dead-bytes", size(limits.dead_bytes_max)),
         ("resident-max", size(limits.resident_bytes_max)),
         ("lease", lease.to_string()),
@@ -193,8 +193,8 @@ pub(in crate::cli) fn warn_if_overridden(rule: &Retain, session: &Session) {
     let count: fn(u64) -> String = |count| count.to_string();
     for (asked, limit, flag, write) in [
         (rule.count, limits.finished_count_max, "--finished-keep", count),
-        (rule.age_ms, limits.finished_age_ms_max, "--finished-age", in_words),
-        (rule.dead_age_ms, limits.dead_age_ms_max, "--dead-age", in_words),
+        (rule.age_ms, limits.finished_age_ms_max, "--finished-age", format_ms),
+        (rule.dead_age_ms, limits.dead_age_ms_max, "--dead-age", format_ms),
     ] {
         if let Some(asked) = asked.filter(|asked| *asked > limit) {
             let (asked, limit, program) = (write(asked), write(limit), session.program());

@@ -25,7 +25,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Without `--wait`, check this many times before reporting "no". A node may only be lagging
 /// briefly.
-const LOOKS_MIN: u64 = 5;
+const CHECKS_MIN: u64 = 5;
 
 /// The same, while all nodes are alive. The followers dial a restarted node within a second.
 const LOOKS_MIN_IF_ALIVE: u64 = 20;
@@ -90,19 +90,19 @@ pub(super) fn may_stop(
 ) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let ids: Vec<NodeId> = args.ids.iter().copied().map(NodeId).collect();
-    let (mut looks, mut looks_min, mut goal) = (0, LOOKS_MIN, Index(0));
+    let (mut looks, mut looks_min, mut goal) = (0, CHECKS_MIN, Index(0));
     let mut interval = PollInterval::up_to(POLL_PAUSE);
     let (verdict, keeps_quorum) = loop {
         let quorum = session.health(None).and_then(|health| {
             // The goal stays for a few checks, so that a busy node can reach it.
-            if looks % LOOKS_MIN == 0 {
+            if looks % CHECKS_MIN == 0 {
                 goal = health.status.commit_index;
             }
             let voters = || health.status.voters();
             if voters().all(|it| it.is_alive) && health.status.in_sync.len() < voters().count() {
                 looks_min = LOOKS_MIN_IF_ALIVE;
             }
-            judge(&health, &ids, goal, is_ready)
+            check_quorum(&health, &ids, goal, is_ready)
         });
         let keeps_quorum = quorum.as_ref().ok().map(Result::is_ok);
         let verdict = quorum.and_then(|verdict| verdict);
@@ -132,7 +132,7 @@ pub(super) fn may_stop(
 /// Explains whether the cluster keeps its quorum without these nodes. The outer error is any other
 /// obstacle. A remaining node counts only if it has stored the entries up to `goal`, has no problem
 /// that would stop submits, and can reach the others.
-fn judge(
+fn check_quorum(
     health: &Health,
     ids: &[NodeId],
     goal: Index,

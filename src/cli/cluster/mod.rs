@@ -325,7 +325,7 @@ fn show(
     }
     // Show the level only if it is below the maximum.
     if status.from_leader && status.level < status.level_max {
-        out.line(&level_in_words(status))?;
+        out.line(&describe_level(status))?;
     }
     behind.iter().try_for_each(|behind| out.line(&behind.in_words(status.commit_index)))?;
     for finding in findings {
@@ -440,13 +440,13 @@ fn level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
             waits_for: status.level_waits_for.iter().map(|id| Number(id.0)).collect(),
         })?;
     } else {
-        out.line(&level_in_words(&status))?;
+        out.line(&describe_level(&status))?;
     }
     out.flush().map(|()| Exit::Ok)
 }
 
 /// Describes the current level and any obstacle to an upgrade: `level 1 of 2, waits for node 3`.
-fn level_in_words(status: &ClusterStatus) -> String {
+fn describe_level(status: &ClusterStatus) -> String {
     let ClusterStatus { level, level_max, level_is_held, level_waits_for, nodes, .. } = status;
     let held = if *level_is_held { ", held (raftq cluster level --release)" } else { "" };
     if level >= level_max {
@@ -519,11 +519,11 @@ fn show_ready(
 fn ask_ready(addr: &str, tls: Option<&Connector>, time: Duration) -> Result<(), String> {
     let time = time.max(READY_TIME_MIN);
     let (status, body) = one_request::ask(addr, "/readyz", None, tls, time)?;
-    judge_ready(status, &body)
+    parse_readiness(status, &body)
 }
 
 /// Status 200 means ready. Otherwise the body gives the reason.
-fn judge_ready(status: u16, body: &str) -> Result<(), String> {
+fn parse_readiness(status: u16, body: &str) -> Result<(), String> {
     match body.lines().next().filter(|first| !first.is_empty()) {
         _ if status == 200 => Ok(()),
         Some(first) => Err(first.strip_prefix("not ready: ").unwrap_or(first).to_owned()),
@@ -594,8 +594,11 @@ mod tests {
 
     #[test]
     fn only_a_200_is_ready() {
-        assert_eq!(judge_ready(200, "ready\n"), Ok(()));
-        assert_eq!(judge_ready(503, "no leader for 812 ms\n"), Err("no leader for 812 ms".into()));
-        assert!(judge_ready(404, "").unwrap_err().contains("404"));
+        assert_eq!(parse_readiness(200, "ready\n"), Ok(()));
+        assert_eq!(
+            parse_readiness(503, "no leader for 812 ms\n"),
+            Err("no leader for 812 ms".into())
+        );
+        assert!(parse_readiness(404, "").unwrap_err().contains("404"));
     }
 }

@@ -62,7 +62,7 @@ impl ConfigFile {
     ) -> Result<Vec<Setting<'a>>, Failure> {
         let table = DeTable::parse(&self.text).map_err(|error| {
             let line = self.line_at(error.span().map_or(0, |span| span.start));
-            self.mistake(line, error.message()).hint(
+            self.error_at(line, error.message()).hint(
                 "The file is TOML: slots = 4, grace = \"30s\", tag = [\"gpu\"], one per line.",
             )
         })?;
@@ -72,7 +72,7 @@ impl ConfigFile {
         for (key, value) in entries {
             let line = self.line_at(key.span().start);
             let (key, value) = (key.get_ref(), value.get_ref());
-            let wrong = |why: &str| self.mistake(line, &format!("`{key}`: {why}"));
+            let wrong = |why: &str| self.error_at(line, &format!("`{key}`: {why}"));
             if value.is_table() {
                 return Err(wrong(
                     "sections and tables are not supported: write KEY = VALUE at the \
@@ -102,7 +102,7 @@ impl ConfigFile {
         1 + self.text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
     }
 
-    fn mistake(&self, line: usize, why: &str) -> Failure {
+    fn error_at(&self, line: usize, why: &str) -> Failure {
         Failure::usage(format!("{}, line {line}: {why}", self.path.display()))
     }
 }
@@ -113,7 +113,7 @@ impl Setting<'_> {
         let flag = format!("--{}", key_of(self.flag));
         if is_switch(self.flag) {
             Vec::from_iter((self.values == ["true"]).then_some(flag))
-        } else if takes_the_rest(self.flag) && !self.values.is_empty() {
+        } else if consumes_remaining_args(self.flag) && !self.values.is_empty() {
             [flag].into_iter().chain(self.values.iter().cloned()).collect()
         } else {
             self.values.iter().map(|value| format!("{flag}={value}")).collect()
@@ -134,7 +134,7 @@ pub(super) fn key_of(flag: &Arg) -> &str {
 }
 
 /// Returns whether a flag consumes all remaining arguments, as `--exec` does.
-pub(super) fn takes_the_rest(flag: &Arg) -> bool {
+pub(super) fn consumes_remaining_args(flag: &Arg) -> bool {
     flag.get_num_args().is_some_and(|count| count.max_values() == usize::MAX)
 }
 

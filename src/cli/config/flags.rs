@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 
-use crate::cli::config::file::{ConfigFile, FLAG, Setting, key_of, takes_the_rest};
+use crate::cli::config::file::{ConfigFile, FLAG, Setting, consumes_remaining_args, key_of};
 use crate::cli::support::exit::Failure;
 
 /// Expands `--config` in a command line, if the flag is present.
@@ -70,7 +70,7 @@ pub(in crate::cli) fn insert(
     settings: &[Setting<'_>],
 ) -> Vec<OsString> {
     let words = |is_last| {
-        let some = settings.iter().filter(move |it| takes_the_rest(it.flag) == is_last);
+        let some = settings.iter().filter(move |it| consumes_remaining_args(it.flag) == is_last);
         some.flat_map(Setting::words).map(OsString::from)
     };
     args.splice(at..at, words(false));

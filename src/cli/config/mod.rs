@@ -38,7 +38,7 @@ Examples:
 const HIDDEN: &str = "(hidden)";
 
 /// The flags that a ticket fills in.
-const IN_A_TICKET: [&str; 3] = ["id", "listen", "peers"];
+const TICKET_FLAGS: [&str; 3] = ["id", "listen", "peers"];
 
 /// Options of `config`.
 #[derive(Clone, Debug, Args)]
@@ -111,7 +111,7 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
         }
         ConfigVerb::Check(_) => {
             let has_ticket = values(&found, "join").iter().any(|value| is_ticket(value));
-            let is_filled_in = |flag: &Arg| has_ticket && IN_A_TICKET.contains(&key_of(flag));
+            let is_filled_in = |flag: &Arg| has_ticket && TICKET_FLAGS.contains(&key_of(flag));
             let grammar = if has_ticket { with_tickets(grammar) } else { grammar };
             let whole = parse(&line, grammar, name, is_filled_in).map_err(wrong)?;
             if has_ticket {
@@ -142,12 +142,12 @@ fn parse(
         false => flag,
     };
     let grammar = grammar.mut_subcommand(name, |verb| verb.mut_args(relax));
-    let mut all = grammar.try_get_matches_from(line).map_err(in_short)?;
+    let mut all = grammar.try_get_matches_from(line).map_err(without_usage)?;
     Ok(all.remove_subcommand().expect("the grammar requires a subcommand").1)
 }
 
 /// Removes the usage text from an error, because the user did not type that command.
-fn in_short(error: clap::Error) -> String {
+fn without_usage(error: clap::Error) -> String {
     let text = error.to_string();
     text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().to_owned()
 }
@@ -155,10 +155,10 @@ fn in_short(error: clap::Error) -> String {
 /// Performs the checks that clap cannot express.
 fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
     if name == "worker" {
-        let args = WorkerOptions::from_arg_matches(found).map_err(in_short)?;
+        let args = WorkerOptions::from_arg_matches(found).map_err(without_usage)?;
         return worker::check(&args).map_err(|failure| failure.message);
     }
-    let args = NodeArgs::from_arg_matches(found).map_err(in_short)?;
+    let args = NodeArgs::from_arg_matches(found).map_err(without_usage)?;
     node::check_access(&args)?;
     args.equipment.fault(args.slots).map_or(Ok(()), Err)?;
     let config = node::config(args);

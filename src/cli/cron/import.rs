@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::cli::cron::matching;
 use crate::cli::cron::matching::{CronLine, Similarity};
 use crate::cli::cron::options_comment;
-use crate::cli::cron::options_comment::{Settings, Stated};
+use crate::cli::cron::options_comment::{Settings, SpecifiedSettings};
 use crate::cli::cron::shell_command::name_from;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
@@ -181,7 +181,7 @@ pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Ou
     // Do the removals last, so that a run that fails halfway has removed nothing.
     let removals = gone.into_iter().map(|name| Step {
         line: None,
-        notes: plan.crons.get(&name).map(as_it_was).into_iter().collect(),
+        notes: plan.crons.get(&name).map(describe_previous).into_iter().collect(),
         action: Action::Remove(name),
     });
     plan.steps.extend(removals);
@@ -206,7 +206,7 @@ fn stop_at_refusals<'a>(
     if refused.peek().is_none() {
         return Ok(());
     }
-    refused.try_for_each(|step| step.tell(None, false, session, out))?;
+    refused.try_for_each(|step| step.print(None, false, session, out))?;
     Err(Failure::usage("nothing was changed: some lines were rejected")
         .hint("Correct those lines. Commenting a line out with # removes its cron."))
 }
@@ -259,7 +259,7 @@ fn parse(
     let users = users.map_or(UserColumn::Unknown(&is_program), UserColumn::Known);
     let is_in_cron_d =
         paths.iter().any(|path| path.parent().is_some_and(|dir| dir.ends_with("cron.d")));
-    let flags = Stated {
+    let flags = SpecifiedSettings {
         queue: args.queue.clone(),
         missed: args.missed,
         tags: (!args.tags.is_empty()).then(|| Tags::new(args.tags.iter().cloned())),
@@ -275,7 +275,7 @@ fn parse(
         let parsed = read.and_then(|item| match item {
             Item::Variable(name) => Ok(Parsed::Variable(name)),
             Item::Entry(entry) => {
-                let stated = comment.as_deref().map(Stated::parse).transpose()?;
+                let stated = comment.as_deref().map(SpecifiedSettings::parse).transpose()?;
                 let stated = stated.unwrap_or_default().or(&flags);
                 Ok(Parsed::Cron(Box::new(CronLine { entry: *entry, stated, doubt: None })))
             }
@@ -338,7 +338,7 @@ impl<'a> Plan<'a> {
             let action = parsed.and_then(|parsed| match parsed {
                 Parsed::Variable(name) => Ok(Action::Set(name)),
                 Parsed::Cron(line) => {
-                    plan.guesses.extend(plan.refusal_of_guess(number, &line));
+                    plan.guesses.extend(plan.guess_rejection(number, &line));
                     plan.decide(&line, &mut notes)
                 }
             });
@@ -376,15 +376,15 @@ impl<'a> Plan<'a> {
         }
         let rescheduled = matching::pair(lines, &own, Similarity::Command);
         if self.reach != Scope::Nothing {
-            matching::doubt_rescheduled(lines, &own, &rescheduled);
+            matching::flag_ambiguous_matches(lines, &own, &rescheduled);
             matching::pair(lines, &own, Similarity::Edit);
             self.rewritten = matching::pair(lines, &own, Similarity::Program);
-            matching::doubt_new_lines(lines, &own);
+            matching::flag_ambiguous_new_lines(lines, &own);
         }
-        matching::name_the_rest(lines, self.crons.keys());
+        matching::assign_default_names(lines, self.crons.keys());
     }
 
-    fn refusal_of_guess(&self, number: usize, line: &CronLine) -> Option<Step> {
+    fn guess_rejection(&self, number: usize, line: &CronLine) -> Option<Step> {
         let known = self.crons.get(line.doubt.as_ref()?)?;
         let name = &known.name;
         let why = format!(
@@ -395,7 +395,7 @@ impl<'a> Plan<'a> {
         Some(Step {
             line: Some(number),
             action: Action::Refuse(why),
-            notes: vec![as_it_was(known)],
+            notes: vec![describe_previous(known)],
         })
     }
 
@@ -451,7 +451,9 @@ impl<'a> Plan<'a> {
                      cron. To keep both, {rename}"
                 ));
             }
-            (false, false) => notes.extend([format!("changed: {changes}"), as_it_was(known)]),
+            (false, false) => {
+                notes.extend([format!("changed: {changes}"), describe_previous(known)])
+            }
         }
         notes.extend(
             (!is_from_here)
@@ -477,7 +479,7 @@ impl<'a> Plan<'a> {
     fn carry_out(&self, session: &Session, out: &mut Out) -> Result<(), Failure> {
         let mut needs = BTreeSet::new();
         // A closed stdout (`| head`) must not leave the file half applied.
-        let mut told = Ok(());
+        let mut printed = Ok(());
         for step in &self.steps {
             let next = self.act(&step.action, session).map_err(|failure| {
                 let place = step.line.map_or("a removal".into(), |line| format!("line {line}"));
@@ -486,7 +488,7 @@ impl<'a> Plan<'a> {
                      change will be made twice."
                 ))
             })?;
-            told = told.and_then(|()| step.tell(next, self.args.dry_run, session, out));
+            printed = printed.and_then(|()| step.print(next, self.args.dry_run, session, out));
             if let Action::Add(cron) | Action::Replace(cron) = &step.action {
                 let NewCron { queue, body, options, .. } = cron.clone();
                 needs.extend(Need::of(&NewJob { id: JobId::default(), queue, body, options }));
@@ -496,7 +498,7 @@ impl<'a> Plan<'a> {
             narrate("raftq: dry run: nothing was changed");
         }
         workers::warn_unserved(&needs, Deadline::after(session.limit()), session);
-        told
+        printed
     }
 
     /// Performs one action and returns the cron's next slot.
@@ -539,7 +541,7 @@ struct StepShape<'a> {
 }
 
 impl Step {
-    fn tell(
+    fn print(
         &self,
         next: Option<Millis>,
         is_dry: bool,
@@ -615,7 +617,7 @@ fn differences(cron: &NewCron, known: &CronView) -> Vec<&'static str> {
 }
 
 /// Describes a cron that is overwritten or removed, so that a mistake can be undone.
-fn as_it_was(cron: &CronView) -> String {
+fn describe_previous(cron: &CronView) -> String {
     let what = match &cron.body {
         Some(Body::Command(words)) => command_line(words),
         _ => format!("a payload for queue {}", cron.queue),

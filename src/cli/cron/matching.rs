@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cli::cron::options_comment::{Settings, Stated};
+use crate::cli::cron::options_comment::{Settings, SpecifiedSettings};
 use crate::cli::cron::shell_command::ShellCommand;
 use crate::collections::CollectExt;
 use crate::format::crontab::Entry;
@@ -18,7 +18,7 @@ use crate::types::CronName;
 #[derive(Debug)]
 pub(in crate::cli) struct CronLine {
     pub(in crate::cli) entry: Entry,
-    pub(super) stated: Stated,
+    pub(super) stated: SpecifiedSettings,
     /// A cron that may be an earlier version of this line. The field is set only if a wrong match
     /// would affect a pause state or settings.
     pub(super) doubt: Option<CronName>,
@@ -123,7 +123,7 @@ fn shell_command(cron: &CronView) -> Option<ShellCommand<'_>> {
 /// Marks a match by command as doubtful if a second line also fits the cron. A line fits if it has
 /// the cron's schedule and an edited form of the cron's command. The user may have edited both
 /// lines instead of changing a schedule.
-pub(super) fn doubt_rescheduled(
+pub(super) fn flag_ambiguous_matches(
     lines: &mut [&mut CronLine],
     crons: &[&CronView],
     rescheduled: &[CronName],
@@ -149,7 +149,7 @@ pub(super) fn doubt_rescheduled(
 /// Marks a new line as doubtful if it runs the same program as an unmatched cron. The user may have
 /// added a wrapper or a step to that cron. Only crons that are paused or have settings are
 /// considered.
-pub(super) fn doubt_new_lines(lines: &mut [&mut CronLine], crons: &[&CronView]) {
+pub(super) fn flag_ambiguous_new_lines(lines: &mut [&mut CronLine], crons: &[&CronView]) {
     let free = free_crons(lines, crons);
     for line in lines.iter_mut().filter(|line| line.entry.name.is_none()) {
         let (command, new) = (line.command(), line.outcome(None));
@@ -243,7 +243,7 @@ fn is_ambiguous(
 }
 
 /// Assigns a default name to each line that is still unnamed, such as `backup`, `backup-2`.
-pub(super) fn name_the_rest<'a>(
+pub(super) fn assign_default_names<'a>(
     lines: &mut [&mut CronLine],
     in_use: impl Iterator<Item = &'a CronName>,
 ) {

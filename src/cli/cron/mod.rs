@@ -97,13 +97,13 @@ pub(crate) enum CronCommand {
 
 /// A cron rejects these [`JobOptions`], so the help hides them. A cron's jobs start on its schedule
 /// and have no dependencies.
-const NOT_OF_CRONS: [&str; 4] = ["at", "after", "after_failed", "in_batch"];
+const UNSUPPORTED_OPTIONS: [&str; 4] = ["at", "after", "after_failed", "in_batch"];
 
 /// Hides the job options that a cron rejects, and shows the one that only a cron accepts.
 fn show_cron_options(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
         "on_failure" => arg.hide(false),
-        id if NOT_OF_CRONS.contains(&id) => arg.hide(true),
+        id if UNSUPPORTED_OPTIONS.contains(&id) => arg.hide(true),
         _ => arg,
     }
 }
@@ -339,7 +339,7 @@ fn list(session: &Session, out: &mut Out) -> Outcome {
     out.flush()?;
     let now = crate::clock::wall();
     if crons.iter().any(|cron| cron.next_ms.is_some_and(|next| now.since(next) > OVERDUE_MS)) {
-        session.narrate_problems();
+        session.print_problems();
     }
     Ok(Exit::Ok)
 }
@@ -367,7 +367,7 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         ("missed", cron.missed.as_str().into()),
         ("queue", cron.queue.to_string()),
         ("job", does),
-        ("asks for", asks_for(&cron)),
+        ("asks for", options_json(&cron)),
         ("added", moment(cron.created_ms)),
         ("source", or_nothing(cron.source.as_ref())),
         ("paused", time(cron.paused_ms)),
@@ -393,7 +393,7 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Formats the cron's job options as JSON. Empty if there are none.
-fn asks_for(cron: &CronView) -> String {
+fn options_json(cron: &CronView) -> String {
     let options = cron.options.as_deref();
     options.and_then(|it| serde_json::to_string(&AskedShape::from(it)).ok()).unwrap_or_default()
 }

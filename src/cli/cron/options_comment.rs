@@ -24,7 +24,7 @@ struct Comment {
 
 /// The settings that a comment or the command line specifies.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::cli) struct Stated {
+pub(in crate::cli) struct SpecifiedSettings {
     pub(in crate::cli) queue: Option<QueueName>,
     pub(in crate::cli) missed: Option<Missed>,
     pub(in crate::cli) tags: Option<Tags>,
@@ -42,7 +42,7 @@ pub(in crate::cli) struct Settings {
     pub(in crate::cli) options: Option<Arc<Options>>,
 }
 
-impl Stated {
+impl SpecifiedSettings {
     /// Parses the text after `# options:`.
     pub(in crate::cli) fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("invalid `# options:`: {why}");

@@ -3,7 +3,7 @@
 use crate::types::CronName;
 
 /// Maximum length of a derived name, excluding any numeric suffix.
-const MADE_NAME_CHARS_MAX: usize = 56;
+const DERIVED_NAME_CHARS_MAX: usize = 56;
 
 /// Wrappers and interpreters. A cron is named after the program that they run.
 const RUNNERS: [&str; 14] = [
@@ -124,7 +124,7 @@ fn ends_arguments(word: &str) -> bool {
 pub(in crate::cli) fn name_from(text: &str) -> CronName {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
     let name: String =
-        text.trim_start_matches('-').chars().map(plain).take(MADE_NAME_CHARS_MAX).collect();
+        text.trim_start_matches('-').chars().map(plain).take(DERIVED_NAME_CHARS_MAX).collect();
     CronName::new(if name.is_empty() { "cron" } else { &name }).expect("these letters make a name")
 }
 

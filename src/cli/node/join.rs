@@ -23,7 +23,7 @@ use crate::transport::tls::{Connector, first_certificate};
 use crate::types::NodeId;
 
 /// Timeout for the certificate request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for the inviting node to load its reissued certificate.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -154,7 +154,7 @@ pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> 
     let body = serde_json::to_string(&asked).map_err(|error| Failure::other(error.to_string()))?;
     let tls = Connector::pinned(&ticket.authority).map_err(Failure::other)?;
     await_reload(&ticket.at, &tls);
-    let answered = one_request::ask(&ticket.at, "/join", Some(&body), Some(&tls), PATIENCE);
+    let answered = one_request::ask(&ticket.at, "/join", Some(&body), Some(&tls), REQUEST_TIMEOUT);
     let answer = match answered {
         Ok((200, answer)) => answer,
         Err(why) => {
@@ -203,7 +203,8 @@ pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> 
 fn await_reload(addr: &str, tls: &Connector) {
     let deadline = Deadline::after(Some(RELOAD_TIMEOUT));
     let is_up = || expiries_at(&[addr], RELOAD_TIMEOUT).iter().any(Option::is_some);
-    let is_rejected = || one_request::ask(addr, "/healthz", None, Some(tls), PATIENCE).is_err();
+    let is_rejected =
+        || one_request::ask(addr, "/healthz", None, Some(tls), REQUEST_TIMEOUT).is_err();
     while !deadline.has_passed() && is_up() && is_rejected() {
         std::thread::sleep(RELOAD_PAUSE);
     }

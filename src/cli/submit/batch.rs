@@ -278,18 +278,18 @@ impl<'a> Sender<'a> {
     fn take(&mut self, item: &Item, submitted: &Submitted, is_waited: bool) {
         let id = submitted.id;
         if id != item.job.id
-            && let Some(told) = self.keys.look(item.line, &item.job, id, self.session)
+            && let Some(warning) = self.keys.look(item.line, &item.job, id, self.session)
         {
             self.clear_line();
-            narrate(&format!("raftq: {told}"));
+            narrate(&format!("raftq: {warning}"));
         }
         self.taken += 1;
         self.index = self.index.max(submitted.index);
         if id == item.job.id
-            && let Some(told) = self.past.look(item.line, &item.job)
+            && let Some(warning) = self.past.warning_for(item.line, &item.job)
         {
             self.clear_line();
-            narrate(&format!("raftq: {told}"));
+            narrate(&format!("raftq: {warning}"));
         }
         if is_waited {
             self.waited.push(Waited { line: item.line, id });

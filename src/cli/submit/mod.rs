@@ -354,7 +354,7 @@ fn end_of_output(
         narrate(&format!(
             "raftq: the {what} of job {} was truncated to {}",
             job.id,
-            job.output_limit_in_words()
+            job.format_output_limit()
         ));
     }
     Ok(())

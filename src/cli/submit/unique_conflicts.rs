@@ -23,13 +23,13 @@ const NAMED_MAX: u64 = 5;
 const COMPARED_MAX: u64 = 1000;
 
 /// Timeout for one lookup. Also limits the total lookup time of a batch.
-const LOOK_TIME: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Describes any difference between the submitted job and the job that holds its key.
 fn difference(mine: &NewJob, holder: &JobView) -> Option<String> {
     let theirs = holder.body.as_ref()?;
     if *theirs != mine.body {
-        return Some(format!("{}, not yours", in_words(theirs)));
+        return Some(format!("{}, not yours", describe_body(theirs)));
     }
     let options =
         |it: Option<&Options>| Options { replace: false, ..it.unwrap_or(Options::NONE).clone() };
@@ -48,7 +48,7 @@ fn offer(holder: &JobView) -> &'static str {
 }
 
 /// Describes a job body as a relative clause.
-fn in_words(body: &Body) -> String {
+fn describe_body(body: &Body) -> String {
     match body {
         Body::Command(words) => format!("which runs `{}`", excerpt(&command_line(words))),
         Body::Payload(bytes) => match std::str::from_utf8(bytes) {
@@ -85,8 +85,8 @@ fn key(mine: &NewJob) -> String {
 /// Returns the notice for a single deduplicated submit.
 #[must_use]
 pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
-    let holder = session.get_within(id, LOOK_TIME);
-    let mut told = match holder.as_ref().and_then(|holder| difference(mine, holder)) {
+    let holder = session.get_within(id, LOOKUP_TIMEOUT);
+    let mut description = match holder.as_ref().and_then(|holder| difference(mine, holder)) {
         Some(difference) => {
             let (key, offer) = (key(mine), holder.as_ref().map_or("", offer));
             format!(
@@ -105,10 +105,10 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
         };
         if !outside.is_empty() {
             // Writing to a `String` cannot fail.
-            write!(told, "{outside}{batch}").ok();
+            write!(description, "{outside}{batch}").ok();
         }
     }
-    told
+    description
 }
 
 /// Describes the conflicting job after an atomic batch is rejected because of a unique key.
@@ -116,7 +116,7 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
 pub fn of_refusal(mine: &NewJob, refusal: &str, session: &Session) -> Option<String> {
     let (before, _) = refusal.split_once(" has its unique key")?;
     let id: JobId = before.rsplit(' ').next()?.parse().ok()?;
-    let holder = session.get_within(id, LOOK_TIME)?;
+    let holder = session.get_within(id, LOOKUP_TIMEOUT)?;
     let difference = difference(mine, &holder)?;
     Some(format!("The key '{}' belongs to job {id}, {difference}{}.", key(mine), offer(&holder)))
 }
@@ -144,10 +144,11 @@ impl Keys {
         session: &Session,
     ) -> Option<String> {
         if self.holder.as_ref().is_none_or(|(known, _)| *known != id) {
-            let deadline = *self.deadline.get_or_insert_with(|| Deadline::after(Some(LOOK_TIME)));
+            let deadline =
+                *self.deadline.get_or_insert_with(|| Deadline::after(Some(LOOKUP_TIMEOUT)));
             let may_look = self.compared < COMPARED_MAX && !deadline.has_passed();
             self.compared += 1;
-            let holder = may_look.then(|| session.get_within(id, LOOK_TIME)).flatten();
+            let holder = may_look.then(|| session.get_within(id, LOOKUP_TIMEOUT)).flatten();
             self.holder = Some((id, holder));
         }
         let Some((_, Some(holder))) = &self.holder else {
@@ -200,7 +201,7 @@ mod tests {
             (Body::Payload(vec![0xff; 3].into()), "which has a payload of 3 bytes"),
             (Body::Payload(long.into()), cut.as_str()),
         ] {
-            assert_eq!(in_words(&body), shown);
+            assert_eq!(describe_body(&body), shown);
         }
     }
 }

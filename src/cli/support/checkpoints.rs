@@ -3,7 +3,7 @@
 use crate::cli::support::exit::Failure;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::format::display::{moment, plain};
-use crate::format::shapes::checkpoints::{duration_in_words, value_in_words};
+use crate::format::shapes::checkpoints::{format_step_duration, format_value};
 use crate::jobs::checkpoints::Checkpoint;
 
 /// Prints a table after an empty line, unless there are no checkpoints.
@@ -25,8 +25,8 @@ pub(in crate::cli) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<
             saved.kind.as_str().into(),
             plain(&saved.name),
             saved.attempt.to_string(),
-            duration_in_words(saved),
-            plain(&value_in_words(saved)),
+            format_step_duration(saved),
+            plain(&format_value(saved)),
         ]);
     }
     out.line("")?;

@@ -21,7 +21,7 @@ use crate::cli::support::exit::{Exit, Failure, narrate};
 const VERBS: [&str; 2] = ["node", "worker"];
 
 /// The signals to forward. The kernel drops a signal if process 1 has no handler for it.
-const PASSED_ON: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+const FORWARDED_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// When a signal kills a command, a shell reports this value plus the signal number.
 pub(in crate::cli) const SHELL_SIGNAL_BASE: i32 = 128;
@@ -51,7 +51,8 @@ fn runs_commands(args: &[OsString]) -> bool {
 /// Starts the child and waits for it. When this process exits, the kernel kills the rest of the
 /// container.
 fn supervise(name: &OsString, args: &[OsString]) -> io::Result<u8> {
-    let mut signals = Signals::new(PASSED_ON.iter().chain([&Signal::CHILD]).map(|it| it.as_raw()))?;
+    let mut signals =
+        Signals::new(FORWARDED_SIGNALS.iter().chain([&Signal::CHILD]).map(|it| it.as_raw()))?;
     let program = std::env::current_exe().unwrap_or_else(|_no_proc| name.into());
     // A terminal signals a whole process group. If the child were in our group, it would get Ctrl-C
     // twice and exit immediately.
@@ -64,7 +65,7 @@ fn supervise(name: &OsString, args: &[OsString]) -> io::Result<u8> {
             }
         }
         for number in signals.wait() {
-            if let Some(signal) = PASSED_ON.into_iter().find(|it| it.as_raw() == number)
+            if let Some(signal) = FORWARDED_SIGNALS.into_iter().find(|it| it.as_raw() == number)
                 && let Err(error) = kill_process(child, signal)
             {
                 narrate(&format!("raftq: cannot forward signal {number}: {error}"));

@@ -11,7 +11,7 @@ use crate::types::{JobId, Level, WorkerId};
 use crate::wire::message::{Reply, Request};
 
 /// Timeout for a lookup that only improves a notice.
-const LOOK_TIME: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether the cluster can have leases. The session must have sent a request already.
 pub(super) fn are_supported(session: &Session) -> bool {
@@ -22,7 +22,7 @@ pub(super) fn are_supported(session: &Session) -> bool {
 pub(in crate::cli) fn detached_from(job: JobId, session: &Session) -> Option<WorkerId> {
     let read =
         are_supported(session).then_some(Request::ListLeases { job: Some(job), worker: None })?;
-    let reply = session.client().call(read, CallOptions::timeout(LOOK_TIME)).ok()?;
+    let reply = session.client().call(read, CallOptions::timeout(LOOKUP_TIMEOUT)).ok()?;
     let Reply::Leases { attempts, .. } = reply else { return None };
     attempts.into_iter().find(|it| it.detached_ms.is_some()).map(|it| it.worker)
 }

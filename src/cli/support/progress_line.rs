@@ -21,20 +21,20 @@ const EMPTY_LINE: &str = "\r\u{1b}[K";
 pub struct Progress {
     is_terminal: bool,
     /// The last text shown, and when.
-    said: Option<(String, Duration)>,
+    last_shown: Option<(String, Duration)>,
 }
 
 impl Default for Progress {
     fn default() -> Self {
-        Self { is_terminal: io::stderr().is_terminal(), said: None }
+        Self { is_terminal: io::stderr().is_terminal(), last_shown: None }
     }
 }
 
 impl Progress {
     pub fn show(&mut self, text: &str) {
         let now = clock::monotonic();
-        if let Some((said, at)) = &self.said
-            && (said == text || (!self.is_terminal && now.saturating_sub(*at) < PAUSE))
+        if let Some((last_shown, at)) = &self.last_shown
+            && (last_shown == text || (!self.is_terminal && now.saturating_sub(*at) < PAUSE))
         {
             return;
         }
@@ -45,7 +45,7 @@ impl Progress {
         } else {
             narrate(&format!("raftq: {text}"));
         }
-        self.said = Some((text.to_owned(), now));
+        self.last_shown = Some((text.to_owned(), now));
     }
 
     /// Prints a permanent line.
@@ -56,7 +56,7 @@ impl Progress {
 
     /// Clears the line until it is shown again.
     pub fn clear(&mut self) {
-        if self.is_terminal && self.said.take().is_some() {
+        if self.is_terminal && self.last_shown.take().is_some() {
             write!(io::stderr().lock(), "{EMPTY_LINE}").ok();
         }
     }
@@ -98,12 +98,7 @@ impl Count {
         let now = clock::monotonic();
         let is_due = self.shown.is_none_or(|shown| now.saturating_sub(shown) >= REDRAW);
         if is_due {
-            self.line.show(&sent_in_words(
-                sent,
-                refused,
-                self.total,
-                now.saturating_sub(self.began),
-            ));
+            self.line.show(&format_sent(sent, refused, self.total, now.saturating_sub(self.began)));
             self.shown = Some(now);
         }
     }
@@ -125,13 +120,13 @@ impl Count {
         self.clear();
         if self.stays {
             let took = clock::monotonic().saturating_sub(self.began);
-            self.line.remark(&sent_in_words(sent, refused, self.total, took));
+            self.line.remark(&format_sent(sent, refused, self.total, took));
         }
     }
 }
 
 /// Formats the count: `12800 of 100000 jobs sent, 3 refused, 21300 a second, 4 s left`.
-fn sent_in_words(sent: u64, refused: u64, total: u64, took: Duration) -> String {
+fn format_sent(sent: u64, refused: u64, total: u64, took: Duration) -> String {
     let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX).max(1);
     let per_s = sent.saturating_mul(1000) / ms;
     let mut words = format!("{sent} of {total} jobs sent");
@@ -154,8 +149,7 @@ mod tests {
 
     #[test]
     fn line_shows_rate_and_remaining_work() {
-        let words =
-            |sent, refused, ms| sent_in_words(sent, refused, 1000, Duration::from_millis(ms));
+        let words = |sent, refused, ms| format_sent(sent, refused, 1000, Duration::from_millis(ms));
         assert_eq!(words(0, 0, 0), "0 of 1000 jobs sent");
         assert_eq!(words(128, 0, 10), "128 of 1000 jobs sent");
         assert_eq!(words(250, 3, 500), "250 of 1000 jobs sent, 3 refused, 500 a second, 2 s left");

@@ -99,7 +99,7 @@ impl ReadArgs {
 
     pub fn job(&self, id: JobId, session: &Session) -> Result<JobView, Failure> {
         let reply = self.ask(Request::GetJob { id }, session)?;
-        if let Reply::Job(job) = reply { Ok(*job) } else { Err(misplaced(&reply)) }
+        if let Reply::Job(job) = reply { Ok(*job) } else { Err(unexpected_reply(&reply)) }
     }
 
     /// Fetches a job with its lease, usage and checkpoints.
@@ -112,7 +112,7 @@ impl ReadArgs {
         match self.ask(Request::GetJobRecord { id }, session)? {
             Reply::JobRecord(record) => Ok(*record),
             Reply::Job(job) => Ok(self.record_from_old_node(*job, session)),
-            other => Err(misplaced(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -123,12 +123,20 @@ impl ReadArgs {
     ) -> Result<DetailedExplanation, Failure> {
         let (reply, index) = session.read_in_detail(Request::WhyJob { id }, self.consistency())?;
         self.tell(Seen { first: index, last: index });
-        if let Reply::ExplainedInDetail(why) = reply { Ok(*why) } else { Err(misplaced(&reply)) }
+        if let Reply::ExplainedInDetail(why) = reply {
+            Ok(*why)
+        } else {
+            Err(unexpected_reply(&reply))
+        }
     }
 
     pub fn workers(&self, session: &Session) -> Result<Vec<WorkerView>, Failure> {
         let reply = self.ask(Request::ListWorkers, session)?;
-        if let Reply::Workers(workers) = reply { Ok(workers) } else { Err(misplaced(&reply)) }
+        if let Reply::Workers(workers) = reply {
+            Ok(workers)
+        } else {
+            Err(unexpected_reply(&reply))
+        }
     }
 
     /// Fetches a page of jobs and the read's log index. The caller passes the index to
@@ -136,8 +144,8 @@ impl ReadArgs {
     pub fn page(&self, filter: Filter, session: &Session) -> Result<Page, Failure> {
         let (reply, index) =
             session.read(Request::ListJobs(Box::new(filter)), self.consistency())?;
-        let misplaced = misplaced(&reply);
-        let page = Page::of(reply).map_err(|_other_answer| misplaced)?;
+        let unexpected_reply = unexpected_reply(&reply);
+        let page = Page::of(reply).map_err(|_other_answer| unexpected_reply)?;
         Ok(Page { index, ..page })
     }
 
@@ -151,7 +159,7 @@ impl ReadArgs {
         let reply =
             self.ask(Request::ListGroups { queues: vec![queue.clone()], limit }, session)?;
         let groups = if let Reply::Groups(queues) = &reply { queues.first() } else { None };
-        groups.cloned().ok_or_else(|| misplaced(&reply))
+        groups.cloned().ok_or_else(|| unexpected_reply(&reply))
     }
 
     /// Fetches each queue's rules for groups, in order.
@@ -166,7 +174,7 @@ impl ReadArgs {
             let read = Request::ListGroups { queues: names, limit: 0 };
             match session.read_if_supported(read, self.consistency())? {
                 Some(Reply::Groups(page)) => rules.extend(page.iter().map(|queue| queue.rules)),
-                Some(reply) => return Err(misplaced(&reply)),
+                Some(reply) => return Err(unexpected_reply(&reply)),
                 // A cluster that has an older node cannot have these rules.
                 None => return Ok(vec![GroupRules::default(); queues.len()]),
             }
@@ -184,7 +192,7 @@ impl ReadArgs {
             let (reply, index) = session.read(read, self.consistency())?;
             seen.note(index);
             let Reply::Queues { queues: page, more } = reply else {
-                return Err(misplaced(&reply));
+                return Err(unexpected_reply(&reply));
             };
             let is_last = !more || page.is_empty();
             queues.extend(page);
@@ -198,7 +206,7 @@ impl ReadArgs {
 
 /// Returns the error for a response of the wrong kind. This cannot happen, because the client
 /// library rejects such responses.
-fn misplaced(reply: &Reply) -> Failure {
+fn unexpected_reply(reply: &Reply) -> Failure {
     let text = format!("a node sent an unexpected response of kind 0x{:02x}", reply.kind());
     Failure::other(text)
 }

@@ -43,7 +43,7 @@ use crate::worker::live_output::Live;
 use crate::worker::output_files::Janitor;
 use crate::worker::runner::{Config, Jobs, Runner};
 use crate::worker::served_output::ServedOutput;
-use crate::worker::stop_signals::without_echoes;
+use crate::worker::stop_signals::debounced;
 
 /// Options of `worker`.
 #[derive(Clone, Debug, Args)]
@@ -256,10 +256,10 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
         return Ok(Exit::Ok);
     }
     let mut progress = Progress::default();
-    let mut was_told = false;
+    let mut knows_state = false;
     let mut changes = ChangeWait::new(None);
     loop {
-        match left_now(worker, session) {
+        match drain_state(worker, session) {
             Ok(left) => match left {
                 Left::Nothing(how) => {
                     drop(progress);
@@ -283,8 +283,8 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
             },
             // The drain continues during an outage, so keep waiting.
             Err(failure) if failure.exit == Exit::Unreachable => {
-                if !was_told {
-                    was_told = true;
+                if !knows_state {
+                    knows_state = true;
                     progress.remark(&format!("{}; still waiting", failure.message));
                 }
             }
@@ -314,7 +314,7 @@ enum Left {
     Reopened,
 }
 
-fn left_now(worker: &WorkerId, session: &Session) -> Result<Left, Failure> {
+fn drain_state(worker: &WorkerId, session: &Session) -> Result<Left, Failure> {
     let left = left(worker, &session.workers()?);
     if !matches!(left, Left::Nothing(_)) {
         return Ok(left);
@@ -523,7 +523,7 @@ fn signals() -> Result<(oneshot::Receiver<i32>, oneshot::Receiver<i32>), String>
     std::thread::Builder::new()
         .name("signals".into())
         .spawn(move || {
-            for (signal, tell) in without_echoes(&mut signals).zip([first, second]) {
+            for (signal, tell) in debounced(&mut signals).zip([first, second]) {
                 let _nobody_waits = tell.send(signal).is_err();
             }
         })

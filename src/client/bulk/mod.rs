@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::client::bulk::retry_order::retry_order;
 use crate::client::call::request_info::describe;
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::client::job::new_id;
 use crate::collections;
@@ -74,14 +74,15 @@ impl Client {
         loop {
             let state = match self.ask(Request::RunStaged { operation, count, from }).await {
                 Ok(Reply::BulkState(state)) => state,
-                Ok(_) => return Err(misplaced()),
+                Ok(_) => return Err(unexpected_reply()),
                 Err(error) if !has_started && error.is_definite() => return Err(error),
                 Err(error) => return Err(Error::Unknown(story(&error, action, ids))),
             };
             has_started = true;
             for refusal in state.refused {
-                let item = refusal.item.filter(|item| *item >= from).ok_or_else(misplaced)?;
-                let result = results.get_mut(item as usize).ok_or_else(misplaced)?;
+                let item =
+                    refusal.item.filter(|item| *item >= from).ok_or_else(unexpected_reply)?;
+                let result = results.get_mut(item as usize).ok_or_else(unexpected_reply)?;
                 *result = Err(Refusal { item: None, ..refusal });
                 from = item + 1;
             }
@@ -98,7 +99,7 @@ impl Client {
                 Ok(results.into_iter().map(|it| it.and_then(check_cancelled)).collect())
             }
             Reply::Retried(results) | Reply::Purged(results) => Ok(results),
-            _ => Err(misplaced()),
+            _ => Err(unexpected_reply()),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::jobs::dependencies::workflow::{PURGED_INPUT, WORKFLOW_JOBS_MAX, Workflow};
 use crate::types::JobId;
@@ -21,7 +21,7 @@ impl Client {
     /// if the token does not allow all of the workflow's queues.
     pub async fn workflow(&self, id: JobId) -> Result<Workflow, Error> {
         let Reply::Workflow(workflow) = self.ask(Request::GetWorkflow { id }).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
         Ok(*workflow)
     }

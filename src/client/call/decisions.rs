@@ -109,7 +109,7 @@ pub struct Call {
     is_over: bool,
     /// At least one node has rejected the request.
     was_answered: bool,
-    heard: LastAttempt,
+    latest: LastAttempt,
     rng: fastrand::Rng,
 }
 
@@ -173,7 +173,7 @@ impl Call {
             is_unknown: false,
             is_over: false,
             was_answered: false,
-            heard: LastAttempt::Nothing,
+            latest: LastAttempt::Nothing,
             rng: cluster.rng(),
         }
     }
@@ -206,7 +206,7 @@ impl Call {
         };
         self.wanted = order.first().cloned();
         if order.is_empty() {
-            self.heard = LastAttempt::Unreached("no address is known".into());
+            self.latest = LastAttempt::Unreached("no address is known".into());
             return Step::Fail(self.failure(cluster, now));
         }
         Step::Reach(order)
@@ -249,7 +249,7 @@ impl Call {
 
     /// Records that the client was closed. The next step fails.
     pub fn closed(&mut self) {
-        self.heard = LastAttempt::Unreached("the client was closed".into());
+        self.latest = LastAttempt::Unreached("the client was closed".into());
         self.is_over = true;
     }
 
@@ -262,7 +262,7 @@ impl Call {
         are_rejected: bool,
         now: Moment,
     ) {
-        self.heard = LastAttempt::Unreached(why);
+        self.latest = LastAttempt::Unreached(why);
         self.is_over |= are_rejected;
         self.back_off(cluster, Duration::ZERO, now);
     }
@@ -270,7 +270,7 @@ impl Call {
     /// Ends the call because the nodes are rejecting the credentials, or the request is withdrawn.
     /// The outcome of an earlier attempt may still be unknown.
     pub(crate) fn rejected(&mut self, cluster: &Cluster, refusal: Refusal, now: Moment) -> Error {
-        self.heard = LastAttempt::Refused(refusal);
+        self.latest = LastAttempt::Refused(refusal);
         // The handshake was rejected, so the node did not receive the request.
         self.asked.clear();
         self.failure(cluster, now)
@@ -286,7 +286,7 @@ impl Call {
         now: Moment,
     ) {
         cluster.failed(addr, now);
-        self.gone(addr, was_sent, why.into());
+        self.on_connection_lost(addr, was_sent, why.into());
         self.back_off(cluster, Duration::ZERO, now);
     }
 
@@ -294,7 +294,7 @@ impl Call {
     pub fn unanswered(&mut self, cluster: &mut Cluster, addr: &Addr, was_sent: bool, now: Moment) {
         cluster.does_not_lead(addr);
         let why = if was_sent { "no response from" } else { "could not send to" };
-        self.gone(addr, was_sent, format!("{why} {addr} in time"));
+        self.on_connection_lost(addr, was_sent, format!("{why} {addr} in time"));
         // The timeout has already served as a backoff.
         self.not_before = now;
     }
@@ -311,7 +311,11 @@ impl Call {
             if expects(&self.request, &reply) {
                 return Some(Ok(reply));
             }
-            self.gone(addr, true, format!("{addr} sent a response to a different request"));
+            self.on_connection_lost(
+                addr,
+                true,
+                format!("{addr} sent a response to a different request"),
+            );
             self.back_off(cluster, Duration::ZERO, now);
             return None;
         };
@@ -324,7 +328,7 @@ impl Call {
         let code = refusal.code;
         let retry_after = Duration::from_millis(refusal.retry_after_ms.unwrap_or(0));
         let is_final = !refusal.is_retryable() && !refusal.unknown;
-        self.heard = LastAttempt::Refused(refusal);
+        self.latest = LastAttempt::Refused(refusal);
         if is_final {
             let settles = settles(&self.request, code);
             self.is_unknown &= !settles;
@@ -389,17 +393,17 @@ impl Call {
         }
     }
 
-    fn gone(&mut self, addr: &Addr, was_sent: bool, why: String) {
+    fn on_connection_lost(&mut self, addr: &Addr, was_sent: bool, why: String) {
         self.may_be_done(was_sent);
         self.last = Some(addr.clone());
-        self.heard = LastAttempt::Lost(why);
+        self.latest = LastAttempt::Lost(why);
     }
 
     /// Backs off with full jitter. The pause is `least` plus a random delay. The maximum random
     /// delay doubles with each backoff.
     fn back_off(&mut self, cluster: &mut Cluster, least: Duration, now: Moment) {
         let is_full =
-            matches!(&self.heard, LastAttempt::Refused(no) if no.code == Code::ResourceExhausted);
+            matches!(&self.latest, LastAttempt::Refused(no) if no.code == Code::ResourceExhausted);
         let is_soon = now.since(self.began) < SOON && !is_full;
         let longest = if is_soon { PAUSE_SOON_MAX } else { PAUSE_MAX };
         let bound = if cluster.may_repeat(now) { self.pause.min(longest) } else { PAUSE_MAX };
@@ -423,7 +427,7 @@ impl Call {
     }
 
     fn failure(&self, cluster: &Cluster, now: Moment) -> Error {
-        let last = match &self.heard {
+        let last = match &self.latest {
             LastAttempt::Nothing => String::new(),
             LastAttempt::Refused(refusal) => refusal.to_string(),
             LastAttempt::Unreached(why) | LastAttempt::Lost(why) => why.clone(),
@@ -440,7 +444,7 @@ impl Call {
         if self.is_unknown {
             return Error::Unknown(story);
         }
-        match &self.heard {
+        match &self.latest {
             LastAttempt::Refused(no) if matches!(no.code, Code::NotLeader | Code::Unavailable) => {
                 Error::NoLeader(story)
             }

@@ -189,7 +189,9 @@ impl<'a> Driver<'a> {
                             failures.iter().all(|it| it.kind == DialErrorKind::Incompatible);
                         return self.unreached(why.join("; "), is_final, now).map(Err);
                     }
-                    None => return self.unreached(pool.out_of_time(&addrs), false, now).map(Err),
+                    None => {
+                        return self.unreached(pool.timeout_message(&addrs), false, now).map(Err);
+                    }
                 }
             }
         };

@@ -224,12 +224,12 @@ impl Cluster {
 
     /// Credits the retry budget for one new call.
     pub(crate) fn count_call(&mut self) {
-        self.budget.earn(BUDGET_PER_CALL);
+        self.budget.deposit(BUDGET_PER_CALL);
     }
 
     /// Spends one retry from the budget. Returns `false` if the budget is exhausted.
     pub(crate) fn may_repeat(&mut self, now: Moment) -> bool {
-        self.budget.spend(now)
+        self.budget.try_withdraw(now)
     }
 }
 
@@ -261,14 +261,14 @@ impl Default for Budget {
 }
 
 impl Budget {
-    fn earn(&mut self, amount: u64) {
+    fn deposit(&mut self, amount: u64) {
         self.left = self.left.saturating_add(amount).min(BUDGET_MAX);
     }
 
-    fn spend(&mut self, now: Moment) -> bool {
+    fn try_withdraw(&mut self, now: Moment) -> bool {
         let elapsed_ms = now.0.saturating_sub(self.at.0);
         self.at = self.at.max(now);
-        self.earn(elapsed_ms.saturating_mul(BUDGET_PER_MS));
+        self.deposit(elapsed_ms.saturating_mul(BUDGET_PER_MS));
         let Some(left) = self.left.checked_sub(BUDGET_PER_REPEAT) else { return false };
         self.left = left;
         true
@@ -379,11 +379,11 @@ mod tests {
     #[test]
     fn budget_used_up_comes_back_with_time_and_calls() {
         let mut budget = Budget::default();
-        assert!((0..1000).all(|_| budget.spend(Moment(0))));
-        assert!(!budget.spend(Moment(9)));
-        assert!(budget.spend(Moment(10)));
-        assert!(!budget.spend(Moment(10)));
-        (0..5).for_each(|_| budget.earn(BUDGET_PER_CALL));
-        assert!(budget.spend(Moment(10)));
+        assert!((0..1000).all(|_| budget.try_withdraw(Moment(0))));
+        assert!(!budget.try_withdraw(Moment(9)));
+        assert!(budget.try_withdraw(Moment(10)));
+        assert!(!budget.try_withdraw(Moment(10)));
+        (0..5).for_each(|_| budget.deposit(BUDGET_PER_CALL));
+        assert!(budget.try_withdraw(Moment(10)));
     }
 }

@@ -72,7 +72,7 @@ pub(crate) struct Shared {
     /// See [`Shared::pace_proposal`]. Never lock `state` while the pacer is locked.
     proposals: Pacer,
     /// Bytes written since the last frame from the node.
-    unheard_bytes: AtomicU64,
+    unanswered_bytes: AtomicU64,
     /// Wakes the connection's task.
     task: AtomicWaker,
     state: Mutex<State>,
@@ -94,7 +94,7 @@ struct State {
     expects_burst: bool,
     /// When the task next checks for timeouts. This is no later than any request's deadline.
     /// `None` if the last check found no requests.
-    look_at: Option<Moment>,
+    next_check_at: Option<Moment>,
     broken: Option<Arc<str>>,
 }
 
@@ -103,8 +103,9 @@ impl State {
     /// the task.
     fn schedule_check(&mut self, until: Moment) -> bool {
         // After an idle period, an immediate check restarts the silence timer.
-        let look_at = Some(self.look_at.map_or(Moment(0), |look_at| look_at.min(until)));
-        std::mem::replace(&mut self.look_at, look_at) != look_at
+        let next_check_at =
+            Some(self.next_check_at.map_or(Moment(0), |next_check_at| next_check_at.min(until)));
+        std::mem::replace(&mut self.next_check_at, next_check_at) != next_check_at
     }
 
     fn remove(&mut self, corr: u32) -> Option<Waiting> {
@@ -182,7 +183,7 @@ impl Shared {
             merged: 0,
             writer: Writer::Nobody,
             expects_burst: false,
-            look_at: None,
+            next_check_at: None,
             broken: None,
         };
         Self {
@@ -193,7 +194,7 @@ impl Shared {
             places,
             taken,
             proposals: Pacer::new(PROPOSALS_IN_FLIGHT),
-            unheard_bytes: AtomicU64::new(0),
+            unanswered_bytes: AtomicU64::new(0),
             task: AtomicWaker::new(),
             state: Mutex::new(state),
         }
@@ -391,8 +392,8 @@ impl Shared {
         Lost { was_sent: true, why: format!("invalid response from {}: {why}", self.addr).into() }
     }
 
-    pub(crate) fn look_at(&self) -> Option<Moment> {
-        self.state().look_at
+    pub(crate) fn next_check_at(&self) -> Option<Moment> {
+        self.state().next_check_at
     }
 
     /// Fails overdue requests with a timeout, and admits proposals that have waited too long.
@@ -401,35 +402,36 @@ impl Shared {
         let mut late = Vec::new();
         let mut state = self.state();
         let (overdue, paced_until) = self.proposals.expire(now);
-        let mut look_at = paced_until.map_or(next, |until| until.min(next));
+        let mut next_check_at = paced_until.map_or(next, |until| until.min(next));
         for Waiting { was_sent, callers, .. } in state.waiting.values_mut() {
             for caller in callers.iter_mut().filter(|caller| caller.answer.is_some()) {
                 if caller.until <= now {
                     late.extend(caller.answer.take().map(|answer| (answer, *was_sent)));
                 } else {
-                    look_at = look_at.min(caller.until);
+                    next_check_at = next_check_at.min(caller.until);
                 }
             }
         }
-        let look_at = (paced_until.is_some() || !state.waiting.is_empty()).then_some(look_at);
-        state.look_at = look_at;
+        let next_check_at =
+            (paced_until.is_some() || !state.waiting.is_empty()).then_some(next_check_at);
+        state.next_check_at = next_check_at;
         drop(state);
         drop(overdue);
         for (answer, was_sent) in late {
             let _gone = answer.send(Outcome::Ended(Asked::Late { was_sent })).is_err();
         }
-        look_at
+        next_check_at
     }
 
     /// Records that the node sent a frame.
-    pub(crate) fn heard(&self) {
-        self.unheard_bytes.store(0, Ordering::Relaxed);
+    pub(crate) fn record_frame(&self) {
+        self.unanswered_bytes.store(0, Ordering::Relaxed);
     }
 
     /// Returns the number of extra intervals for the silence timeout. The number grows with the
     /// bytes sent since the node last responded.
-    pub(crate) fn unheard_steps(&self) -> u64 {
-        self.unheard_bytes.load(Ordering::Relaxed) / BYTES_PER_STEP
+    pub(crate) fn extra_silence_steps(&self) -> u64 {
+        self.unanswered_bytes.load(Ordering::Relaxed) / BYTES_PER_STEP
     }
 
     /// Queues a ping. Only the connection's task calls this method, and the task then writes the
@@ -503,7 +505,7 @@ impl Shared {
         while out.has_room() {
             let Some(Outgoing { corr, requests, route }) = self.next_out() else { return };
             match out.push(corr, &requests, route) {
-                Ok(bytes) => _ = self.unheard_bytes.fetch_add(bytes as u64, Ordering::Relaxed),
+                Ok(bytes) => _ = self.unanswered_bytes.fetch_add(bytes as u64, Ordering::Relaxed),
                 Err(error) => {
                     // Nothing was written, so the connection is still usable.
                     log::warn!("cannot encode a request for {}: {error}", self.addr);

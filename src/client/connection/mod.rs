@@ -328,7 +328,7 @@ async fn drive(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, frames: Reader
         shared: Arc::clone(&shared),
         cluster,
         frames,
-        heard: Vec::new(),
+        received: Vec::new(),
         step_at: clock::now().after(SILENCE_STEP),
         silent_steps: 0,
         is_parked: true,
@@ -345,7 +345,7 @@ struct Driver {
     cluster: Arc<Mutex<Cluster>>,
     frames: Reader,
     /// Frames read in this poll; at most [`FRAMES_PER_TURN`].
-    heard: Vec<Frame>,
+    received: Vec<Frame>,
     /// The end of the current silence interval. A received frame restarts the interval.
     step_at: Moment,
     silent_steps: u32,
@@ -360,17 +360,17 @@ impl Driver {
     fn turn(&mut self, context: &mut Context<'_>) -> Poll<String> {
         self.shared.register(context.waker());
         let end = self.read(context);
-        if !self.heard.is_empty() {
+        if !self.received.is_empty() {
             self.silent_steps = 0;
             self.step_at = clock::now().after(SILENCE_STEP);
-            self.shared.heard();
-            self.shared.deliver(self.heard.drain(..));
+            self.shared.record_frame();
+            self.shared.deliver(self.received.drain(..));
         }
         let end = end.or_else(|| self.watch(context)).or_else(|| self.shared.write_on(context));
         end.map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Reads available frames into `heard`. Returns the reason if the connection has ended.
+    /// Reads available frames into `received`. Returns the reason if the connection has ended.
     fn read(&mut self, context: &mut Context<'_>) -> Option<String> {
         while let Poll::Ready(read) = self.frames.poll_next(context) {
             match read.transpose() {
@@ -381,13 +381,13 @@ impl Driver {
                 Some(Ok(frame)) if frame.kind == kind::NODES => {
                     self.listed(&frame);
                     // The frame shows that the node is alive, but is not a response to any request.
-                    self.heard.push(Frame { corr: 0, ..frame });
+                    self.received.push(Frame { corr: 0, ..frame });
                 }
-                Some(Ok(frame)) => self.heard.push(frame),
+                Some(Ok(frame)) => self.received.push(frame),
                 Some(Err(error)) => return Some(error.to_string()),
                 None => return Some("the node closed it".into()),
             }
-            if self.heard.len() == FRAMES_PER_TURN {
+            if self.received.len() == FRAMES_PER_TURN {
                 context.waker().wake_by_ref();
                 break;
             }
@@ -408,12 +408,12 @@ impl Driver {
     /// Handles expired timers. Returns the reason if the node is considered dead.
     fn watch(&mut self, context: &mut Context<'_>) -> Option<String> {
         loop {
-            let look_at = self.shared.look_at()?;
-            let timer = match self.timer.take().filter(|(end, _)| *end == look_at) {
+            let next_check_at = self.shared.next_check_at()?;
+            let timer = match self.timer.take().filter(|(end, _)| *end == next_check_at) {
                 Some((_, timer)) => timer,
-                None => clock::sleep_until(look_at).boxed(),
+                None => clock::sleep_until(next_check_at).boxed(),
             };
-            let (_, timer) = self.timer.insert((look_at, timer));
+            let (_, timer) = self.timer.insert((next_check_at, timer));
             if timer.poll_unpin(context).is_pending() {
                 return None;
             }
@@ -441,7 +441,8 @@ impl Driver {
             return None;
         }
         self.silent_steps += 1;
-        let allowed = u64::from(SILENCE_STEPS_MAX).saturating_add(self.shared.unheard_steps());
+        let allowed =
+            u64::from(SILENCE_STEPS_MAX).saturating_add(self.shared.extra_silence_steps());
         if u64::from(self.silent_steps) >= allowed {
             let silence = SILENCE_STEP.saturating_mul(self.silent_steps);
             return Some(format!("no response for {:.1} s", silence.as_secs_f64()));

@@ -179,7 +179,7 @@ impl Pool {
     }
 
     /// Describes a timeout while connecting to these nodes.
-    pub(crate) fn out_of_time(&self, addrs: &[Addr]) -> String {
+    pub(crate) fn timeout_message(&self, addrs: &[Addr]) -> String {
         let why = format!("no connection to {} in time", addrs.join(", "));
         let unanswered = addrs.iter().find(|addr| self.settings.names.is_unanswered(addr));
         let silence = unanswered.map(|addr| format!(": no response from a name server for {addr}"));

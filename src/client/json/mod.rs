@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::client::job::Job;
 use crate::jobs::dependencies::inputs::Input;
@@ -133,7 +133,7 @@ impl Client {
         id: JobId,
         limit: Option<Duration>,
     ) -> Result<T, ResultError> {
-        let job = self.wait(&[id], limit).await?.pop().ok_or_else(misplaced)?;
+        let job = self.wait(&[id], limit).await?.pop().ok_or_else(unexpected_reply)?;
         let job = job.map_err(|refusal| {
             let story =
                 Story { what: format!("wait for job {id}"), ids: vec![id], ..Story::default() };

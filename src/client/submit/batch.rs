@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::call::decisions::SUBMIT_REPEATED_MAX;
-use crate::client::client::{CallOptions, Client, misplaced};
+use crate::client::client::{CallOptions, Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::job::Job;
@@ -129,9 +129,12 @@ impl Client {
         }
         let options = CallOptions::timeout(self.request_timeout);
         let Reply::SubmittedBatch(results) = self.call(request, options).await? else {
-            return Err(misplaced());
+            return Err(unexpected_reply());
         };
-        results.into_iter().collect::<Result<_, _>>().map_err(|_a_part_was_refused| misplaced())
+        results
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(|_a_part_was_refused| unexpected_reply())
     }
 
     /// Sends one chunk, retrying until every job has a final result or the deadline passes.
@@ -150,7 +153,7 @@ impl Client {
                 if let Reply::SubmittedBatch(answered) = reply {
                     Ok(answered)
                 } else {
-                    Err(misplaced())
+                    Err(unexpected_reply())
                 }
             });
             let answered = match answered {

@@ -8,7 +8,7 @@ use std::task::Poll;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::client::client::{Client, misplaced};
+use crate::client::client::{Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::error::{Error, Story, name_jobs};
 use crate::client::moment::Moment;
@@ -84,7 +84,7 @@ impl Client {
         let mut decisions = match self.call_until(Request::SubmitBatch(jobs), None, deadline).await
         {
             Ok(Reply::SubmittedBatch(results)) => decide_each(&ids, results),
-            Ok(_) => decide_all(&ids, &misplaced()),
+            Ok(_) => decide_all(&ids, &unexpected_reply()),
             Err(error) => decide_all(&ids, &error),
         };
         // Backwards, so that the first submit finds the others ready for its next request.

@@ -113,7 +113,7 @@ struct SharedState {
     overtime_ms: AtomicU64,
     kill_after_ms: Option<u64>,
     /// Pending updates, and the channel that wakes the worker. One queued wakeup is enough.
-    said: Mutex<(PendingUpdates, mpsc::Sender<()>)>,
+    updates: Mutex<(PendingUpdates, mpsc::Sender<()>)>,
     /// Shared with the [`WeakHandle`], because the log outlives an abandoned handler.
     log: Arc<Mutex<JobLog>>,
     /// Each [`Execution`] holds a clone.
@@ -145,17 +145,17 @@ impl SharedState {
         }
     }
 
-    fn said(&self) -> MutexGuard<'_, (PendingUpdates, mpsc::Sender<()>)> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+    fn updates(&self) -> MutexGuard<'_, (PendingUpdates, mpsc::Sender<()>)> {
+        self.updates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn log(&self) -> MutexGuard<'_, JobLog> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn say(&self, change: impl FnOnce(&mut PendingUpdates)) {
-        let (said, wake) = &mut *self.said();
-        change(said);
+    fn update(&self, change: impl FnOnce(&mut PendingUpdates)) {
+        let (updates, wake) = &mut *self.updates();
+        change(updates);
         // If the channel is full, a wakeup is pending. If it is closed, the worker has stopped.
         let _is_on_its_way = wake.try_send(()).is_err();
     }
@@ -211,7 +211,7 @@ impl WeakHandle {
 }
 
 impl ContextHandle {
-    pub(crate) fn remnant(&self) -> WeakHandle {
+    pub(crate) fn weak_handle(&self) -> WeakHandle {
         let kill_after_ms = self.state.kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT);
         WeakHandle {
             clones_until: clock::now().after(Duration::from_millis(kill_after_ms) + CLONE_TIME),
@@ -231,16 +231,16 @@ impl ContextHandle {
     }
 
     pub(crate) fn take_updates(&self) -> PendingUpdates {
-        std::mem::take(&mut self.state.said().0)
+        std::mem::take(&mut self.state.updates().0)
     }
 
     /// Returns whether the attempt is marked as abandoned.
-    pub(crate) fn is_let_go(&self) -> bool {
+    pub(crate) fn is_marked_abandoned(&self) -> bool {
         self.state.abandoned.load(Ordering::Acquire) != 0
     }
 
     /// Abandons the attempt, so that the handler's result is ignored. The first reason is kept.
-    pub(crate) fn let_go(&self, why: Abandoned) {
+    pub(crate) fn mark_abandoned(&self, why: Abandoned) {
         self.state.scope.abandon();
         self.state.abandon(why);
     }
@@ -279,7 +279,7 @@ impl Context {
             lease,
             overtime_ms: AtomicU64::new(0),
             kill_after_ms,
-            said: Mutex::new((PendingUpdates::default(), wake)),
+            updates: Mutex::new((PendingUpdates::default(), wake)),
             log: Arc::default(),
             executions: Arc::default(),
             #[cfg(feature = "json")]
@@ -411,7 +411,7 @@ impl Context {
     /// often: the worker sends only the latest value, at most once a second.
     pub fn progress(&self, percent: u8, note: impl AsRef<str>) {
         let note = cut(note.as_ref(), NOTE_BYTES_MAX).to_owned();
-        self.state.say(|said| said.progress = Some((percent.min(PERCENT_MAX), note)));
+        self.state.update(|updates| updates.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
     /// Adds a line to the job's log, which keeps its last 16 KiB. From level 8 on, `raftq logs`
@@ -440,7 +440,7 @@ impl Context {
     /// Extends the attempt's timeout by `more`. Has no effect if the job has no timeout or has
     /// already timed out.
     pub fn extend(&self, more: Duration) {
-        self.state.say(|said| said.more = said.more.saturating_add(more));
+        self.state.update(|updates| updates.more = updates.more.saturating_add(more));
     }
 
     /// Returns `true` if the attempt was abandoned, in which case its result will be ignored.
@@ -498,7 +498,7 @@ impl Context {
 
     /// Tells the worker that a shutdown may have to wait for a step.
     pub(super) fn announce_steps(&self) {
-        self.state.say(|said| said.has_steps = true);
+        self.state.update(|updates| updates.has_steps = true);
     }
 
     pub(super) fn has_checkpoints(&self) -> bool {
@@ -544,20 +544,23 @@ mod tests {
             context.progress(percent, "é".repeat(200));
             context.extend(Duration::from_secs(1));
         }
-        let said = hold.take_updates();
-        let (percent, note) = said.progress.unwrap();
-        assert_eq!((percent, note.len(), said.more), (100, 256, Duration::from_secs(200)));
+        let updates = hold.take_updates();
+        let (percent, note) = updates.progress.unwrap();
+        assert_eq!((percent, note.len(), updates.more), (100, 256, Duration::from_secs(200)));
         assert!(hold.take_updates().progress.is_none());
     }
 
     #[test]
     fn handler_detects_lease_expiry_before_its_worker() {
         let (context, hold, _woken) = context();
-        assert!(!context.is_abandoned() && !hold.is_let_go());
+        assert!(!context.is_abandoned() && !hold.is_marked_abandoned());
         context.state.lease.set(clock::now());
         assert_eq!(context.why_abandoned(), Some(Abandoned::TakenAway));
         context.state.lease.set(Moment::NEVER);
-        assert!(context.is_abandoned() && hold.is_let_go(), "a late answer does not take it back");
+        assert!(
+            context.is_abandoned() && hold.is_marked_abandoned(),
+            "a late answer does not take it back"
+        );
     }
 
     #[test]
@@ -571,30 +574,30 @@ mod tests {
     #[test]
     fn log_outlives_an_abandoned_handler() {
         let (context, hold, _woken) = context();
-        let remnant = hold.remnant();
+        let weak = hold.weak_handle();
         drop(hold);
         context.log("saved a checkpoint");
         drop(context);
-        assert!(remnant.is_gone(clock::now()));
-        assert_eq!(remnant.log().output, "saved a checkpoint\n");
+        assert!(weak.is_gone(clock::now()));
+        assert_eq!(weak.log().output, "saved a checkpoint\n");
     }
 
     #[test]
     fn leaked_context_does_not_count_as_running_forever() {
         let (leaked, hold, _woken) = context();
-        let (execution, remnant) = (leaked.execution(), hold.remnant());
+        let (execution, weak) = (leaked.execution(), hold.weak_handle());
         drop(hold);
-        assert!(!remnant.is_gone(Moment::NEVER));
+        assert!(!weak.is_gone(Moment::NEVER));
         drop(execution);
-        assert!(!remnant.is_gone(clock::now()) && remnant.is_gone(Moment::NEVER));
+        assert!(!weak.is_gone(clock::now()) && weak.is_gone(Moment::NEVER));
     }
 
     #[test]
     fn first_cancellation_reason_wins() {
         let (context, hold, _woken) = context();
         assert!(!context.is_abandoned() && !context.is_cancelled());
-        hold.let_go(Abandoned::Cancelled);
-        hold.let_go(Abandoned::TakenAway);
+        hold.mark_abandoned(Abandoned::Cancelled);
+        hold.mark_abandoned(Abandoned::TakenAway);
         assert!(context.is_abandoned() && context.is_cancelled());
         drop(hold);
         assert_eq!(block_on(context.cancelled()), Abandoned::Cancelled);
@@ -607,7 +610,7 @@ mod tests {
             let context = context.clone();
             move || block_on(context.cancelled())
         });
-        hold.let_go(Abandoned::TimedOut);
+        hold.mark_abandoned(Abandoned::TimedOut);
         drop(hold);
         assert_eq!(waiting.unwrap().join().unwrap(), Abandoned::TimedOut);
     }

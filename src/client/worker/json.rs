@@ -95,7 +95,7 @@ impl Worker {
             self.handlers.remove(&queue);
         }
         if tasks.insert(name.to_owned(), handler).is_some() {
-            self.wrong(format!("the task {name:?} has two handlers in the queue {queue:?}"));
+            self.record_fault(format!("the task {name:?} has two handlers in the queue {queue:?}"));
         }
         self.tasks.insert(queue.to_owned(), tasks.clone());
         self.serve(queue, dispatcher(tasks))

@@ -63,7 +63,7 @@ impl LiveLogs {
 
     /// Answers a read without waiting. The answer never says `over`, because the reader still has
     /// to get the job's result from the cluster.
-    fn look(&self, read: &OutputRead) -> OutputAnswer {
+    fn try_read(&self, read: &OutputRead) -> OutputAnswer {
         let State { logs, lingering } = &mut *self.state();
         let live = logs.get_mut(&read.fence).filter(|it| it.job == read.job && !read.full);
         let Some(live) = live else { return read.answer(Found::Nothing) };
@@ -82,7 +82,7 @@ impl OutputSource for LiveLogs {
         let until = clock::now().after(Duration::from_millis(read.wait_ms.min(WAIT_MS_MAX)));
         async move {
             loop {
-                let answer = self.look(read);
+                let answer = self.try_read(read);
                 if answer.found != Found::Output
                     || !answer.bytes.is_empty()
                     || clock::now() >= until

@@ -186,10 +186,10 @@ impl Worker {
         match QueueName::new(queue) {
             Ok(name) => {
                 if self.handlers.insert(name, handler).is_some() {
-                    self.wrong(format!("the queue {queue:?} has two handlers"));
+                    self.record_fault(format!("the queue {queue:?} has two handlers"));
                 }
             }
-            Err(error) => self.wrong(format!("invalid queue name {queue:?}: {error}")),
+            Err(error) => self.record_fault(format!("invalid queue name {queue:?}: {error}")),
         }
         self
     }
@@ -208,7 +208,7 @@ impl Worker {
     pub fn tag(mut self, tag: impl AsRef<str>) -> Self {
         match Tag::new(tag.as_ref()) {
             Ok(tag) => self.tags.push(tag),
-            Err(error) => self.wrong(format!("invalid tag {:?}: {error}", tag.as_ref())),
+            Err(error) => self.record_fault(format!("invalid tag {:?}: {error}", tag.as_ref())),
         }
         self
     }
@@ -245,7 +245,7 @@ impl Worker {
         self
     }
 
-    fn wrong(&mut self, fault: String) {
+    fn record_fault(&mut self, fault: String) {
         self.fault.get_or_insert(fault);
     }
 
@@ -374,7 +374,7 @@ impl Drop for Running {
     /// Abandons the attempt. This also runs when the whole worker is dropped. Abandoning a finished
     /// attempt is harmless.
     fn drop(&mut self) {
-        self.hold.let_go(Abandoned::TakenAway);
+        self.hold.mark_abandoned(Abandoned::TakenAway);
         self.logs.end(self.fence);
     }
 }
@@ -419,8 +419,8 @@ impl WorkerLoop {
         loop {
             self.lease.set(protocol.lease_end());
             let now = clock::now();
-            for (fence, remnant) in self.abandoned.extract_if(.., |_, it| it.is_gone(now)) {
-                protocol.logged(fence, remnant.log());
+            for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.is_gone(now)) {
+                protocol.logged(fence, weak.log());
                 protocol.stopped(fence);
             }
             for order in protocol.step(now) {
@@ -442,7 +442,7 @@ impl WorkerLoop {
                 }
             }
             self.settling.retain(|fence, _| protocol.may_save_steps(*fence, now));
-            if let Some(report) = protocol.ended_with() {
+            if let Some(report) = protocol.stop_report() {
                 return report;
             }
             let wake_at = match self.running.is_empty() && self.abandoned.is_empty() {
@@ -461,7 +461,7 @@ impl WorkerLoop {
                     {
                         log::warn!("{warning}");
                     }
-                    protocol.heard(ask, answer, now);
+                    protocol.on_response(ask, answer, now);
                 }
                 first = endings.select_next_some() => {
                     let now = clock::now();
@@ -508,40 +508,42 @@ impl WorkerLoop {
         };
         let Some(running) = self.running.remove(&fence) else { return };
         // The handler detected that the lease had expired, and may have returned early.
-        if running.hold.is_let_go() {
-            let log = running.hold.remnant().log();
+        if running.hold.is_marked_abandoned() {
+            let log = running.hold.weak_handle().log();
             return protocol.interrupted(fence, Interruption::LeaseExpired, Some(log));
         }
         if let Some(error) = &verdict.error {
             log_failure(&running.hold.context(), error, step);
         }
-        protocol.ended_then(fence, verdict, step, now);
+        protocol.finish_with_next_step(fence, verdict, step, now);
     }
 
     fn forward_updates(&self, fence: Fence, protocol: &mut WorkerProtocol, now: Moment) {
-        let Some(said) = self.running.get(&fence).map(|it| it.hold.take_updates()) else { return };
-        if said.more > Duration::ZERO {
-            protocol.extend(fence, said.more);
+        let Some(updates) = self.running.get(&fence).map(|it| it.hold.take_updates()) else {
+            return;
+        };
+        if updates.more > Duration::ZERO {
+            protocol.extend(fence, updates.more);
         }
-        if said.has_steps {
+        if updates.has_steps {
             protocol.note_steps(fence);
         }
-        if let Some(progress) = said.progress {
-            protocol.say(fence, progress, now);
+        if let Some(progress) = updates.progress {
+            protocol.queue_progress(fence, progress, now);
         }
     }
 
     fn abandon(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
         if let Some(mut running) = self.running.remove(&fence) {
-            running.hold.let_go(why);
+            running.hold.mark_abandoned(why);
             self.settling.extend(running.scope.take().map(|scope| (fence, scope)));
             if why == Abandoned::TimedOut {
                 log_failure(&running.hold.context(), "timed out", NextStep::Usual);
             }
-            let remnant = running.hold.remnant();
+            let weak = running.hold.weak_handle();
             // The handler may not stop before the attempt is reported.
-            protocol.logged(fence, remnant.log());
-            self.abandoned.insert(fence, remnant);
+            protocol.logged(fence, weak.log());
+            self.abandoned.insert(fence, weak);
         }
     }
 

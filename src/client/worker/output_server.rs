@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, RemoteHandle};
 
 use crate::client::call::known_nodes::Addr;
-use crate::client::client::{CallOptions, Client, misplaced};
+use crate::client::client::{CallOptions, Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::tasks;
@@ -103,7 +103,7 @@ async fn poll(client: Client, reader: Arc<Reader>) -> Result<usize, Error> {
     let request = Request::ServeOutput { worker, answer: None, wait_ms };
     let options = CallOptions::timeout(Duration::from_millis(wait_ms) + CALL_TIME);
     let Reply::OutputWanted(wanted) = client.call(request, options).await? else {
-        return Err(misplaced());
+        return Err(unexpected_reply());
     };
     let (count, room) = (wanted.reads.len(), READS_MAX.saturating_sub(Arc::strong_count(&reader)));
     for read in wanted.reads.into_iter().take(room) {

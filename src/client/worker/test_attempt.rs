@@ -108,7 +108,7 @@ impl TestAttempt {
     /// Abandons the attempt, as a worker does after a cancellation, a timeout or a lost lease.
     pub fn abandon(&mut self, why: Abandoned) {
         if let Some(handle) = self.handle.take() {
-            handle.let_go(why);
+            handle.mark_abandoned(why);
             self.context.scope().close();
         }
     }

@@ -40,7 +40,7 @@ pub(super) struct Ending {
     log: Option<Verdict>,
     /// The handler has outlived `kill_at`. It now only blocks other attempts of its job.
     pub(super) is_reported: bool,
-    /// `ends_wait` applies to this command.
+    /// `reassign_not_before` applies to this command.
     pub(super) is_awaited: bool,
 }
 
@@ -61,11 +61,11 @@ impl WorkerProtocol {
     /// Records that an attempt finished with a verdict.
     #[cfg(any(test, feature = "server"))]
     pub(crate) fn ended(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
-        self.ended_then(fence, verdict, NextStep::Usual, now);
+        self.finish_with_next_step(fence, verdict, NextStep::Usual, now);
     }
 
     /// Records that an attempt finished with a verdict. `next` applies if the attempt failed.
-    pub(crate) fn ended_then(
+    pub(crate) fn finish_with_next_step(
         &mut self,
         fence: Fence,
         verdict: Verdict,
@@ -82,7 +82,7 @@ impl WorkerProtocol {
         if self.ending.get(&fence).is_some_and(is_void) {
             return self.finish_ending(fence, Some(verdict));
         }
-        if let Some(report) = self.notes.last_word(fence, now) {
+        if let Some(report) = self.notes.take_final_update(fence, now) {
             self.call_progress(report);
         }
         if let Some(attempt) = self.remove(fence) {
@@ -206,7 +206,7 @@ impl WorkerProtocol {
             Some((*fence, timeout, at.after(attempt.kill_after())))
         });
         for (fence, timeout, kill_at) in due.collect::<Vec<_>>() {
-            let progress = self.notes.last_word(fence, now);
+            let progress = self.notes.take_final_update(fence, now);
             self.abandon(fence, Interruption::TimedOut(timeout), Some(kill_at));
             progress.into_iter().for_each(|report| self.call_progress(report));
         }
@@ -247,7 +247,7 @@ impl WorkerProtocol {
         self.ending.entry(fence).and_modify(|ending| ending.is_awaited = true);
         // Leased attempts need the next registration, which keeps the dying commands too.
         let is_urgent = why == Interruption::LeaseExpired && self.runs_leased_attempt();
-        self.ends_wait = Some(now.after(if is_urgent { STOP_TIME } else { ENDING_TIME }));
+        self.reassign_not_before = Some(now.after(if is_urgent { STOP_TIME } else { ENDING_TIME }));
     }
 
     fn drop_handler(&mut self, fence: Fence, why: Interruption, now: Moment) {

@@ -54,7 +54,7 @@ impl WorkerProtocol {
         // Waiting jobs outnumber the free slots only if the leader has withdrawn a job. The
         // heartbeat response identifies the withdrawn job.
         if self.free_slots() < self.session.waiting.len() {
-            self.beat_by(now);
+            self.schedule_heartbeat_by(now);
         }
     }
 
@@ -70,7 +70,7 @@ impl WorkerProtocol {
         // release.
         if self.session.known_draining {
             self.session.known_draining = false;
-            self.beat_by(Moment(0));
+            self.schedule_heartbeat_by(Moment(0));
         }
         // A long poll returns no more jobs than requested, but the replica has no such limit.
         if self.profile.source == Source::LongPoll || self.session.waiting.len() < self.slots() {
@@ -95,7 +95,7 @@ impl WorkerProtocol {
         }
         let mut index = 0;
         while let Some(waiting) = self.session.waiting.get(index) {
-            let obstacle = self.obstacle(&waiting.assignment);
+            let obstacle = self.start_obstacle(&waiting.assignment);
             let is_due = match self.session.waiting.get_mut(index).filter(|_| obstacle.is_some()) {
                 Some(waiting) => *waiting.returns_at.get_or_insert(now.after(OVERLAP_WAIT)) <= now,
                 None => self.free_slots() > 0,
@@ -113,7 +113,7 @@ impl WorkerProtocol {
     }
 
     /// Says why a job must wait for an attempt that the cluster considers over.
-    fn obstacle(&self, assignment: &Attempt) -> Option<&'static str> {
+    fn start_obstacle(&self, assignment: &Attempt) -> Option<&'static str> {
         if self.jobs.contains(&assignment.id) {
             return Some("an earlier attempt was still running on its worker");
         }

@@ -54,7 +54,7 @@ impl WorkerProtocol {
     /// first heartbeat. Also, the old leader may never respond to pending requests.
     pub(crate) fn leader_changed(&mut self, now: Moment) {
         self.session.heartbeats_in_flight = 0;
-        self.beat_by(now);
+        self.schedule_heartbeat_by(now);
         if !self.session.registering.in_flight {
             self.session.registering = Backoff::default();
         }
@@ -102,8 +102,8 @@ impl WorkerProtocol {
 
     /// Takes over unsent reports and incarnations from the previous process. Before registering,
     /// the worker sends the reports and deregisters the old incarnations.
-    pub(crate) fn inherit(&mut self, leavers: Vec<Incarnation>, reports: Vec<AttemptReport>) {
-        self.leavers = leavers;
+    pub(crate) fn inherit(&mut self, deregistering: Vec<Incarnation>, reports: Vec<AttemptReport>) {
+        self.deregistering = deregistering;
         self.outbox = reports.into();
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::client::clock;
 use crate::client::worker::context::Abandoned;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::lease::LEASE_MS_MIN;
 
 /// Why a worker stopped an attempt before it had a result.
@@ -44,11 +44,11 @@ impl Interruption {
             Self::Cancelled => "it was cancelled".into(),
             Self::Withdrawn => "the cluster took it from its worker".into(),
             Self::TimedOut(timeout) => {
-                format!("timed out after {}", in_words(clock::whole_ms(timeout)))
+                format!("timed out after {}", format_ms(clock::whole_ms(timeout)))
             }
             Self::LeaseExpired => format!(
                 "its lease of {} expired: no leader acknowledged a heartbeat",
-                in_words(lease_ms.unwrap_or(LEASE_MS_MIN))
+                format_ms(lease_ms.unwrap_or(LEASE_MS_MIN))
             ),
             Self::WorkerStopped => "its worker was stopped".into(),
             Self::WorkerReplaced => "another worker registered with its worker's name".into(),

@@ -60,10 +60,10 @@ impl WorkerProtocol {
     /// Registers the worker. The previous incarnations must first stop their commands, send their
     /// reports and deregister.
     pub(super) fn register(&mut self, now: Moment) {
-        if self.ends_wait.is_some() || self.reports_go_first() {
+        if self.reassign_not_before.is_some() || self.must_report_first() {
             return;
         }
-        if let Some(leaver) = self.leavers.last() {
+        if let Some(leaver) = self.deregistering.last() {
             return self.leave(*leaver, now);
         }
         if !self.session.registering.begin(now) {
@@ -122,7 +122,7 @@ impl WorkerProtocol {
                 } else {
                     self.adopt_nothing(now);
                 }
-                self.has_lived = true;
+                self.has_registered = true;
                 self.denied_at = None;
                 self.gave_up = None;
                 self.session.standing = RegistrationState::Registered;
@@ -135,7 +135,9 @@ impl WorkerProtocol {
                 }
             }
             Err(error) if is_over(&error) => self.superseded(&error, now),
-            Err(error) if self.has_lived && is_denied(&error) && !self.is_takeover_over(now) => {
+            Err(error)
+                if self.has_registered && is_denied(&error) && !self.is_takeover_over(now) =>
+            {
                 self.denied_at.get_or_insert(now);
                 self.session.registering.failed(now, &mut self.rng);
             }
@@ -174,13 +176,13 @@ impl WorkerProtocol {
     /// jobs until it learns that the worker is draining.
     pub(super) fn beat(&mut self, now: Moment) {
         let draining = self.refuses_jobs() || self.session.is_drained;
-        let is_due = self.session.heartbeat_due <= now || draining != self.session.said_draining;
+        let is_due = self.session.heartbeat_due <= now || draining != self.session.sent_draining;
         if !is_due || !self.is_registered() || self.session.heartbeats_in_flight >= HEARTBEATS_MAX {
             return;
         }
         self.session.heartbeat_due = now.after(self.profile.timing.heartbeat);
         self.session.heartbeats_in_flight += 1;
-        self.session.said_draining = draining;
+        self.session.sent_draining = draining;
         self.session.known_draining &= draining;
         let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
         // The replica announces withdrawals, but only a heartbeat lets leases grow.
@@ -193,20 +195,21 @@ impl WorkerProtocol {
     }
 
     /// Schedules the next heartbeat no later than `due`.
-    pub(super) fn beat_by(&mut self, due: Moment) {
+    pub(super) fn schedule_heartbeat_by(&mut self, due: Moment) {
         self.session.heartbeat_due = self.session.heartbeat_due.min(due);
     }
 
     /// Returns the jobs to list in the next heartbeat. If the jobs do not all fit, successive
     /// heartbeats list them in turn.
     fn held(&mut self) -> Vec<(JobId, Fence)> {
-        let next = self.running.range((Bound::Excluded(self.session.held_to), Bound::Unbounded));
-        let first = self.running.range(..=self.session.held_to);
+        let next =
+            self.running.range((Bound::Excluded(self.session.last_listed_fence), Bound::Unbounded));
+        let first = self.running.range(..=self.session.last_listed_fence);
         let running = next.chain(first).map(|(fence, running)| (running.attempt.job, *fence));
         // Jobs that are waiting for a slot can be withdrawn too.
         let waiting = self.session.waiting.iter().map(|it| (it.assignment.id, it.assignment.fence));
         let held: Vec<_> = waiting.chain(running).take(HELD_MAX).collect();
-        self.session.held_to = held.last().map_or(Fence(0), |(_, fence)| *fence);
+        self.session.last_listed_fence = held.last().map_or(Fence(0), |(_, fence)| *fence);
         held
     }
 
@@ -224,15 +227,15 @@ impl WorkerProtocol {
                 (intake, withdrawn, leases)
             }
             Err(error) if is_over(&error) => return self.superseded(&error, now),
-            Ok(_) | Err(_) => return self.beat_by(now.after(HEARTBEAT_RETRY)),
+            Ok(_) | Err(_) => return self.schedule_heartbeat_by(now.after(HEARTBEAT_RETRY)),
         };
-        self.short_lives = 0;
+        self.short_incarnations = 0;
         // A late response must not revive an attempt whose time was up.
         self.expire_leases(now);
         if self.session.acknowledged <= Some(sent) {
             self.renew(sent);
-            self.session.known_draining = draining && self.session.said_draining;
-            self.heed(intake);
+            self.session.known_draining = draining && self.session.sent_draining;
+            self.apply_intake(intake);
         }
         for Withdrawn { fence, status } in withdrawn {
             self.withdraw(fence, Abandoned::by(status), now);
@@ -242,7 +245,7 @@ impl WorkerProtocol {
     }
 
     /// Applies an operator's setting for whether this worker accepts jobs.
-    fn heed(&mut self, intake: Intake) {
+    fn apply_intake(&mut self, intake: Intake) {
         let is_drained = intake == Intake::Drain && self.profile.source == Source::LongPoll;
         if self.session.is_drained != is_drained {
             log::info!("worker {}: intake is now {}", self.profile.worker, intake.as_str());
@@ -260,7 +263,7 @@ impl WorkerProtocol {
         }
         // If two live workers share a name, the older worker sees a higher incarnation and must
         // stop. If it registered again instead, the two workers would keep replacing each other.
-        let has_rival = self.has_lived && named.is_some_and(|named| named > self.incarnation);
+        let has_rival = self.has_registered && named.is_some_and(|named| named > self.incarnation);
         let why = match has_rival {
             true => "a newer worker has the same name",
             false => "the cluster has ended this incarnation",
@@ -273,8 +276,8 @@ impl WorkerProtocol {
             return;
         }
         // Back off, because each registration adds a log entry.
-        let pause = backoff(self.short_lives, PAUSE_MAX, &mut self.rng);
-        self.short_lives = self.short_lives.saturating_add(1);
+        let pause = backoff(self.short_incarnations, PAUSE_MAX, &mut self.rng);
+        self.short_incarnations = self.short_incarnations.saturating_add(1);
         self.session.registering = Backoff::at(now.after(pause));
     }
 

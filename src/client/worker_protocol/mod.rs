@@ -119,7 +119,7 @@ pub(crate) enum Ask {
 /// An instruction for the driver.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Order {
-    /// Make this call, and pass the result to `WorkerProtocol::heard`.
+    /// Make this call, and pass the result to `WorkerProtocol::on_response`.
     Call { ask: Ask, request: Request, timeout: Duration },
     /// Run this job, then call `WorkerProtocol::ended` or `WorkerProtocol::interrupted`.
     Start(Attempt),
@@ -230,7 +230,7 @@ struct Session {
     /// Counts the heartbeats in a row that were acknowledged while jobs ran without long leases.
     busy_heartbeats: u32,
     /// The `draining` flag of the last heartbeat sent.
-    said_draining: bool,
+    sent_draining: bool,
     /// The `draining` flag of the last heartbeat acknowledged.
     known_draining: bool,
     /// An operator has drained the worker, so it stops when idle.
@@ -241,7 +241,7 @@ struct Session {
     /// The highest fencing token received. Jobs arrive in token order.
     received: Fence,
     /// The last job listed in a heartbeat.
-    held_to: Fence,
+    last_listed_fence: Fence,
     /// Received jobs that are waiting for a slot. There are always fewer than `2 * slots`.
     waiting: VecDeque<Waiting>,
     /// Jobs to release. The list includes withdrawn attempts that have stopped. Each entry occupied
@@ -249,7 +249,7 @@ struct Session {
     released: Vec<(JobId, Fence)>,
     registering: Backoff,
     reserving: Backoff,
-    giving_back: Backoff,
+    release_backoff: Backoff,
 }
 
 #[derive(Debug)]
@@ -278,12 +278,12 @@ pub(crate) struct WorkerProtocol {
     /// The previous incarnation, if it stopped its jobs cleanly.
     gave_up: Option<Incarnation>,
     /// Incarnations of the previous process that still have to deregister. There are at most two.
-    leavers: Vec<Incarnation>,
+    deregistering: Vec<Incarnation>,
     leaving: Backoff,
     /// Counts how many incarnations in a row have ended before any heartbeat was acknowledged.
-    short_lives: u32,
+    short_incarnations: u32,
     /// Whether this process has ever registered.
-    has_lived: bool,
+    has_registered: bool,
     /// When the cluster started denying this worker's registrations.
     denied_at: Option<Moment>,
     /// The driver is temporarily unable to start jobs.
@@ -303,7 +303,7 @@ pub(crate) struct WorkerProtocol {
     extensions: BTreeMap<Fence, Extension>,
     /// The jobs of killed commands must not be reassigned before this time. The worker delays any
     /// request that could cause a reassignment.
-    ends_wait: Option<Moment>,
+    reassign_not_before: Option<Moment>,
     /// Results to report. There is at most one result per slot, because a slot stays occupied until
     /// the leader acknowledges the result.
     outbox: VecDeque<AttemptReport>,
@@ -315,7 +315,7 @@ pub(crate) struct WorkerProtocol {
     reported: Vec<AttemptReport>,
     reporting: Backoff,
     /// Counts how many reports in a row the leader has rejected temporarily.
-    reports_put_off: u32,
+    deferred_reports: u32,
     notes: ProgressThrottle,
     stop: Option<Stop>,
     ends: Option<StopReason>,
@@ -334,10 +334,10 @@ impl WorkerProtocol {
             incarnation: first,
             session: Session::default(),
             gave_up: None,
-            leavers: Vec::new(),
+            deregistering: Vec::new(),
             leaving: Backoff::default(),
-            short_lives: 0,
-            has_lived: false,
+            short_incarnations: 0,
+            has_registered: false,
             denied_at: None,
             is_paused: false,
             supports_leases: false,
@@ -347,13 +347,13 @@ impl WorkerProtocol {
             jobs: BTreeSet::new(),
             grants: BTreeMap::new(),
             extensions: BTreeMap::new(),
-            ends_wait: None,
+            reassign_not_before: None,
             outbox: VecDeque::new(),
             returns: VecDeque::new(),
             leased_reports: BTreeMap::new(),
             reported: Vec::new(),
             reporting: Backoff::default(),
-            reports_put_off: 0,
+            deferred_reports: 0,
             notes: ProgressThrottle::default(),
             stop: None,
             ends: None,
@@ -373,7 +373,8 @@ impl WorkerProtocol {
             self.check_lease(now);
             self.expire_leases(now);
             let is_awaited = || self.ending.values().any(|ending| ending.is_awaited);
-            self.ends_wait = self.ends_wait.filter(|end| now < *end && is_awaited());
+            self.reassign_not_before =
+                self.reassign_not_before.filter(|end| now < *end && is_awaited());
             self.time_out(now);
             self.report_overdue_handlers(now);
             self.start(now);
@@ -383,11 +384,11 @@ impl WorkerProtocol {
             self.report(now);
             self.stop_if_drained(now);
             match self.stop {
-                Some(_) => self.wind_down(now),
+                Some(_) => self.advance_shutdown(now),
                 None if self.is_registered() => self.reserve(now),
                 None => self.register(now),
             }
-            self.give_back(now);
+            self.release_unreported(now);
             self.beat(now);
         }
         std::mem::take(&mut self.orders)
@@ -396,13 +397,13 @@ impl WorkerProtocol {
     /// Returns the time of the next step, assuming that no input arrives. Ignores deadlines that
     /// passed before the last step, because the overdue work is waiting for an input.
     pub(crate) fn wake_at(&self) -> Moment {
-        let Session { registering, reserving, giving_back, heartbeat_due, .. } = &self.session;
-        let calls = [registering, reserving, giving_back, &self.reporting, &self.leaving];
+        let Session { registering, reserving, release_backoff, heartbeat_due, .. } = &self.session;
+        let calls = [registering, reserving, release_backoff, &self.reporting, &self.leaving];
         let timeouts = self.running.values().map(|it| it.times_out.map(|(at, _)| at));
         let overdue = self.ending.values().map(Ending::report_at);
         let blocked = self.session.waiting.iter().map(|waiting| waiting.returns_at);
         let leases = [self.lease(), self.next_expiry()];
-        let others = [Some(*heartbeat_due), self.ends_wait, self.notes.wake_at()];
+        let others = [Some(*heartbeat_due), self.reassign_not_before, self.notes.wake_at()];
         let stop = self.stop.iter().flat_map(Stop::times);
         let all = calls.into_iter().map(Backoff::wake_at).chain(timeouts).chain(overdue);
         let all = all.chain(blocked).chain(leases).chain(others).chain(stop);
@@ -410,12 +411,12 @@ impl WorkerProtocol {
     }
 
     /// Returns the final report once the worker has stopped.
-    pub(crate) fn ended_with(&self) -> Option<StopReport> {
+    pub(crate) fn stop_report(&self) -> Option<StopReport> {
         let reason = self.ends.clone()?;
         Some(StopReport { reason, finished: self.finished, abandoned: self.abandoned })
     }
 
-    pub(crate) fn heard(&mut self, ask: Ask, answer: Result<Reply, Error>, now: Moment) {
+    pub(crate) fn on_response(&mut self, ask: Ask, answer: Result<Reply, Error>, now: Moment) {
         if let Err(error) = &answer {
             let level = if error.is_retryable() { log::Level::Debug } else { log::Level::Info };
             log::log!(level, "worker {}: {error}", self.profile.worker);
@@ -433,9 +434,9 @@ impl WorkerProtocol {
                 self.supports_leases |= matches!(answer, Ok(Reply::ProcessRegistered { .. }));
             }
             Ask::Reserve { .. } => self.reserved(answer, now),
-            Ask::GiveBack { count, .. } => self.took_back(count, answer, now),
+            Ask::GiveBack { count, .. } => self.on_release_response(count, answer, now),
             Ask::Report => self.updated(answer, now),
-            Ask::Progress { fence } => self.noted(fence, answer, now),
+            Ask::Progress { fence } => self.on_progress_response(fence, answer, now),
             Ask::Extend(extension) => self.extended(extension, &answer),
             Ask::Leave { incarnation } => self.left(incarnation, answer, now),
         }

@@ -47,9 +47,9 @@ impl WorkerProtocol {
     }
 
     /// Queues a handler's progress report.
-    pub(crate) fn say(&mut self, fence: Fence, progress: (u8, String), now: Moment) {
+    pub(crate) fn queue_progress(&mut self, fence: Fence, progress: (u8, String), now: Moment) {
         if let Some(running) = self.running.get(&fence) {
-            self.notes.say(running.attempt.job, fence, progress, now);
+            self.notes.queue_progress(running.attempt.job, fence, progress, now);
         }
     }
 
@@ -66,13 +66,18 @@ impl WorkerProtocol {
 
     /// Handles the response to a progress report. If the job was withdrawn, sends a heartbeat
     /// immediately to learn why.
-    pub(super) fn noted(&mut self, fence: Fence, answer: Result<Reply, Error>, now: Moment) {
+    pub(super) fn on_progress_response(
+        &mut self,
+        fence: Fence,
+        answer: Result<Reply, Error>,
+        now: Moment,
+    ) {
         let again = answer.as_ref().is_err_and(Error::is_retryable);
-        self.notes.heard(fence, again);
+        self.notes.on_response(fence, again);
         if let Err(error) = answer {
             let is_stale = |code| matches!(code, Code::StaleFence | Code::NotFound);
             if error.refusal().is_some_and(|refusal| is_stale(refusal.code)) {
-                self.beat_by(now);
+                self.schedule_heartbeat_by(now);
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::types::{Fence, JobId};
 pub(crate) const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// Maximum number of progress reports in flight per worker.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 struct Note {
@@ -19,7 +19,7 @@ struct Note {
     /// The update to send next.
     newest: Option<(u8, String)>,
     /// The update in flight.
-    told: Option<(u8, String)>,
+    in_flight: Option<(u8, String)>,
     due: Moment,
 }
 
@@ -30,32 +30,46 @@ pub(crate) struct ProgressThrottle {
 }
 
 impl ProgressThrottle {
-    pub(crate) fn say(&mut self, job: JobId, fence: Fence, progress: (u8, String), now: Moment) {
-        let note =
-            self.notes.entry(fence).or_insert(Note { job, newest: None, told: None, due: now });
+    pub(crate) fn queue_progress(
+        &mut self,
+        job: JobId,
+        fence: Fence,
+        progress: (u8, String),
+        now: Moment,
+    ) {
+        let note = self.notes.entry(fence).or_insert(Note {
+            job,
+            newest: None,
+            in_flight: None,
+            due: now,
+        });
         note.newest = Some(progress);
     }
 
     /// Returns the reports to send now, and marks them as in flight.
     pub(crate) fn due(&mut self, now: Moment) -> Vec<ProgressReport> {
-        let free = UNDER_WAY_MAX.saturating_sub(self.under_way());
+        let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight_count());
         let due = self.notes.iter_mut().filter(|(_, note)| note.waits() && note.due <= now);
         due.take(free).filter_map(|(fence, note)| note.begin(*fence, now)).collect()
     }
 
     /// Removes a finished job. Returns the job's unsent update if no other update is in flight.
-    pub(crate) fn last_word(&mut self, fence: Fence, now: Moment) -> Option<ProgressReport> {
+    pub(crate) fn take_final_update(
+        &mut self,
+        fence: Fence,
+        now: Moment,
+    ) -> Option<ProgressReport> {
         let mut note = self.notes.remove(&fence)?;
         if note.waits() { note.begin(fence, now) } else { None }
     }
 
     /// Handles a response. `again` requests a resend of the update, but a newer update takes
     /// precedence.
-    pub(crate) fn heard(&mut self, fence: Fence, again: bool) {
+    pub(crate) fn on_response(&mut self, fence: Fence, again: bool) {
         let Some(note) = self.notes.get_mut(&fence) else { return };
-        let told = note.told.take();
+        let in_flight = note.in_flight.take();
         if again && note.newest.is_none() {
-            note.newest = told;
+            note.newest = in_flight;
         }
     }
 
@@ -65,25 +79,25 @@ impl ProgressThrottle {
 
     /// Returns when the next report is due.
     pub(crate) fn wake_at(&self) -> Option<Moment> {
-        if self.under_way() >= UNDER_WAY_MAX {
+        if self.in_flight_count() >= IN_FLIGHT_MAX {
             return None;
         }
         self.notes.values().filter(|note| note.waits()).map(|note| note.due).min()
     }
 
-    fn under_way(&self) -> usize {
-        self.notes.values().filter(|note| note.told.is_some()).count()
+    fn in_flight_count(&self) -> usize {
+        self.notes.values().filter(|note| note.in_flight.is_some()).count()
     }
 }
 
 impl Note {
     fn waits(&self) -> bool {
-        self.newest.is_some() && self.told.is_none()
+        self.newest.is_some() && self.in_flight.is_none()
     }
 
     fn begin(&mut self, fence: Fence, now: Moment) -> Option<ProgressReport> {
         let (percent, note) = self.newest.take()?;
-        self.told = Some((percent, note.clone()));
+        self.in_flight = Some((percent, note.clone()));
         self.due = now.after(PROGRESS_EVERY);
         Some(ProgressReport { job: self.job, fence, percent, note })
     }
@@ -104,10 +118,15 @@ mod tests {
         let mut notes = ProgressThrottle::default();
         let mut sent = Vec::new();
         for now in 0..3500 {
-            notes.say(JOB, Fence(1), (u8::try_from(now / 40).unwrap(), String::new()), Moment(now));
+            notes.queue_progress(
+                JOB,
+                Fence(1),
+                (u8::try_from(now / 40).unwrap(), String::new()),
+                Moment(now),
+            );
             let due = notes.due(Moment(now));
             if !due.is_empty() {
-                notes.heard(Fence(1), false);
+                notes.on_response(Fence(1), false);
             }
             sent.extend(percents(&due));
         }
@@ -117,43 +136,43 @@ mod tests {
     #[test]
     fn nothing_is_sent_while_an_answer_is_awaited_and_what_was_lost_is_sent_again() {
         let mut notes = ProgressThrottle::default();
-        let say = |notes: &mut ProgressThrottle, percent| {
-            notes.say(JOB, Fence(1), (percent, String::new()), Moment(0));
+        let queue_progress = |notes: &mut ProgressThrottle, percent| {
+            notes.queue_progress(JOB, Fence(1), (percent, String::new()), Moment(0));
         };
-        say(&mut notes, 1);
+        queue_progress(&mut notes, 1);
         assert_eq!(percents(&notes.due(Moment(0))), [1]);
-        say(&mut notes, 2);
+        queue_progress(&mut notes, 2);
         assert!(notes.due(Moment(9000)).is_empty() && notes.wake_at().is_none());
-        notes.heard(Fence(1), true);
+        notes.on_response(Fence(1), true);
         assert_eq!(percents(&notes.due(Moment(9000))), [2], "the newer one");
-        notes.heard(Fence(1), true);
+        notes.on_response(Fence(1), true);
         assert_eq!(percents(&notes.due(Moment(99_000))), [2], "once more");
-        say(&mut notes, 100);
-        assert!(notes.last_word(Fence(1), Moment(99_000)).is_none(), "one is under way");
+        queue_progress(&mut notes, 100);
+        assert!(notes.take_final_update(Fence(1), Moment(99_000)).is_none(), "one is under way");
         assert!(notes.wake_at().is_none());
     }
 
     #[test]
     fn final_progress_precedes_the_report() {
         let mut notes = ProgressThrottle::default();
-        notes.say(JOB, Fence(1), (40, String::new()), Moment(0));
+        notes.queue_progress(JOB, Fence(1), (40, String::new()), Moment(0));
         assert_eq!(percents(&notes.due(Moment(0))), [40]);
-        notes.heard(Fence(1), false);
-        notes.say(JOB, Fence(1), (100, "done".into()), Moment(5));
+        notes.on_response(Fence(1), false);
+        notes.queue_progress(JOB, Fence(1), (100, "done".into()), Moment(5));
         assert!(notes.due(Moment(5)).is_empty());
-        assert_eq!(notes.last_word(Fence(1), Moment(6)).map(|it| it.percent), Some(100));
-        assert_eq!(notes.last_word(Fence(1), Moment(6)), None);
+        assert_eq!(notes.take_final_update(Fence(1), Moment(6)).map(|it| it.percent), Some(100));
+        assert_eq!(notes.take_final_update(Fence(1), Moment(6)), None);
     }
 
     #[test]
     fn reports_in_flight_are_bounded() {
         let mut notes = ProgressThrottle::default();
         for fence in 0..100 {
-            notes.say(JOB, Fence(fence), (1, String::new()), Moment(0));
+            notes.queue_progress(JOB, Fence(fence), (1, String::new()), Moment(0));
         }
-        assert_eq!(notes.due(Moment(0)).len(), UNDER_WAY_MAX);
+        assert_eq!(notes.due(Moment(0)).len(), IN_FLIGHT_MAX);
         assert_eq!((notes.due(Moment(0)).len(), notes.wake_at()), (0, None));
-        notes.heard(Fence(0), false);
+        notes.on_response(Fence(0), false);
         assert_eq!(notes.due(Moment(0)).len(), 1);
     }
 }

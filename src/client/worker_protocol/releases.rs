@@ -66,7 +66,8 @@ impl WorkerProtocol {
     /// does not wait, because it may never register again.
     pub(super) fn forward_returns(&mut self, now: Moment) {
         let is_last_chance = self.stop.as_ref().is_some_and(|stop| {
-            stop.is_last_call(now) || !(self.is_registered() || self.session.registering.in_flight)
+            stop.is_deregistration_due(now)
+                || !(self.is_registered() || self.session.registering.in_flight)
         });
         if self.may_return_jobs() || is_last_chance {
             self.outbox.append(&mut self.returns);
@@ -74,9 +75,9 @@ impl WorkerProtocol {
     }
 
     /// Releases jobs that have no report.
-    pub(super) fn give_back(&mut self, now: Moment) {
+    pub(super) fn release_unreported(&mut self, now: Moment) {
         let is_needed = !self.session.released.is_empty() && !self.leaving.in_flight;
-        if !self.may_return_jobs() || !is_needed || !self.session.giving_back.begin(now) {
+        if !self.may_return_jobs() || !is_needed || !self.session.release_backoff.begin(now) {
             return;
         }
         let jobs: Vec<_> = self.session.released.iter().take(RELEASE_JOBS_MAX).copied().collect();
@@ -87,13 +88,18 @@ impl WorkerProtocol {
     }
 
     /// Handles the response to a release of the first `count` jobs.
-    pub(super) fn took_back(&mut self, count: usize, answer: Result<Reply, Error>, now: Moment) {
+    pub(super) fn on_release_response(
+        &mut self,
+        count: usize,
+        answer: Result<Reply, Error>,
+        now: Moment,
+    ) {
         // After a permanent rejection, drop the jobs. The next heartbeat shows the leader that the
         // worker no longer has them.
         if answer.is_err_and(|error| !is_over(&error) && !self.is_final(&error)) {
-            return self.session.giving_back.failed(now, &mut self.rng);
+            return self.session.release_backoff.failed(now, &mut self.rng);
         }
         self.session.released.drain(..count);
-        self.session.giving_back = Backoff::default();
+        self.session.release_backoff = Backoff::default();
     }
 }

@@ -13,7 +13,7 @@ use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 
 /// A worker normally delivers its reports before it registers. It stops waiting after this many
 /// temporary rejections in a row, which takes about 10 s.
-const PUT_OFF_MAX: u32 = 16;
+const DEFERRALS_MAX: u32 = 16;
 
 impl WorkerProtocol {
     /// Returns the reports that no leader has acknowledged.
@@ -32,11 +32,11 @@ impl WorkerProtocol {
 
     /// Returns whether a registration must wait for pending reports. Registering with an old
     /// cluster would invalidate the reports, and their jobs would run again. Time without a leader
-    /// does not count towards `PUT_OFF_MAX`.
+    /// does not count towards `DEFERRALS_MAX`.
     ///
     /// A leased attempt cannot wait. Its cluster keeps the reports valid.
-    pub(super) fn reports_go_first(&self) -> bool {
-        let is_due = !self.outbox.is_empty() && self.reports_put_off < PUT_OFF_MAX;
+    pub(super) fn must_report_first(&self) -> bool {
+        let is_due = !self.outbox.is_empty() && self.deferred_reports < DEFERRALS_MAX;
         (self.reporting.in_flight || is_due) && !self.has_leased_attempt()
     }
 
@@ -86,13 +86,13 @@ impl WorkerProtocol {
             !sent.contains(fence) || again.iter().any(|report| report.update.fence == *fence)
         });
         if again.is_empty() {
-            (self.reporting, self.reports_put_off) = (Backoff::default(), 0);
+            (self.reporting, self.deferred_reports) = (Backoff::default(), 0);
             return;
         }
         again.into_iter().rev().for_each(|update| self.outbox.push_front(update));
         self.reporting.failed(now, &mut self.rng);
-        self.reports_put_off =
-            if is_by_leader { self.reports_put_off.saturating_add(1) } else { 0 };
+        self.deferred_reports =
+            if is_by_leader { self.deferred_reports.saturating_add(1) } else { 0 };
     }
 
     /// Handles the response for one result. Returns the update if it must be resent.

@@ -23,7 +23,7 @@ const NODE_LEAVE_TIME: Duration = Duration::from_secs(3);
 
 /// The worker deregisters this long before the deadline, even if its registration is still
 /// unconfirmed.
-const LAST_CALL: Duration = Duration::from_secs(1);
+const DEREGISTRATION_MARGIN: Duration = Duration::from_secs(1);
 
 impl Stop {
     pub(super) fn new(reason: StopReason, grace_end: Moment) -> Self {
@@ -32,11 +32,15 @@ impl Stop {
 
     /// Returns the shutdown's deadlines. Each deadline triggers a step even if no input arrives.
     pub(super) fn times(&self) -> [Option<Moment>; 3] {
-        [Some(self.cutoff), self.deadline.map(|end| end.before(LAST_CALL)), self.deadline]
+        [
+            Some(self.cutoff),
+            self.deadline.map(|end| end.before(DEREGISTRATION_MARGIN)),
+            self.deadline,
+        ]
     }
 
-    pub(super) fn is_last_call(&self, now: Moment) -> bool {
-        self.deadline.is_some_and(|end| end.before(LAST_CALL) <= now)
+    pub(super) fn is_deregistration_due(&self, now: Moment) -> bool {
+        self.deadline.is_some_and(|end| end.before(DEREGISTRATION_MARGIN) <= now)
     }
 }
 
@@ -57,7 +61,7 @@ impl WorkerProtocol {
     }
 
     /// Advances the shutdown as far as possible.
-    pub(super) fn wind_down(&mut self, now: Moment) {
+    pub(super) fn advance_shutdown(&mut self, now: Moment) {
         let Some(Stop { grace_end, cutoff, .. }) = self.stop else { return };
         if cutoff <= now {
             self.abandon_all(Interruption::WorkerStopped, now);
@@ -65,7 +69,9 @@ impl WorkerProtocol {
         if !self.running.is_empty() || self.awaits_ending(cutoff <= now) {
             return self.stay_in_contact(now);
         }
-        let Some(stop) = self.stop.as_mut().filter(|_| self.ends_wait.is_none()) else { return };
+        let Some(stop) = self.stop.as_mut().filter(|_| self.reassign_not_before.is_none()) else {
+            return;
+        };
         let deadline = *stop.deadline.get_or_insert(match self.profile.source {
             Source::LongPoll => grace_end.max(now).after(LEAVE_TIME),
             Source::Replica => now.after(NODE_LEAVE_TIME),
@@ -79,12 +85,12 @@ impl WorkerProtocol {
             return;
         }
         // A registration in flight could arrive after the leave request.
-        if self.may_be_registered() && now < deadline.before(LAST_CALL) {
+        if self.may_be_registered() && now < deadline.before(DEREGISTRATION_MARGIN) {
             return self.register(now);
         }
         // Keep sending heartbeats until the leave request succeeds. Otherwise the worker could be
         // declared lost, and its attempts would count as failures.
-        match self.unparted().last() {
+        match self.still_registered().last() {
             Some(leaver) => self.leave(*leaver, now),
             None => self.finish(),
         }
@@ -102,10 +108,10 @@ impl WorkerProtocol {
 
     /// Returns the incarnations that may still need to deregister. Deregistering keeps their
     /// attempts from counting as failures.
-    pub(crate) fn unparted(&self) -> Vec<Incarnation> {
+    pub(crate) fn still_registered(&self) -> Vec<Incarnation> {
         let is_known = self.is_registered() || self.may_be_registered();
         let own = (is_known && !self.session.has_crashed).then_some(self.incarnation);
-        self.leavers.iter().copied().chain(self.gave_up).chain(own).collect()
+        self.deregistering.iter().copied().chain(self.gave_up).chain(own).collect()
     }
 
     pub(super) fn leave(&mut self, incarnation: Incarnation, now: Moment) {
@@ -120,7 +126,7 @@ impl WorkerProtocol {
         if answer.is_err_and(|error| !is_over(&error) && !self.is_final(&error)) {
             return self.leaving.failed(now, &mut self.rng);
         }
-        self.leavers.retain(|leaver| *leaver != who);
+        self.deregistering.retain(|leaver| *leaver != who);
         self.gave_up = self.gave_up.filter(|former| *former != who);
         self.leaving = Backoff::default();
         if who == self.incarnation {

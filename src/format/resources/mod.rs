@@ -8,10 +8,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::format::number::Number;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::resources::{
-    AttemptUsage, JobUsage, Needs, Resource, Resources, Usage, WorkerResources, amount_in_words,
-    bytes_in_words, parse_amount,
+    AttemptUsage, JobUsage, Needs, Resource, Resources, Usage, WorkerResources, format_amount,
+    format_bytes, parse_amount,
 };
 use crate::types::Fence;
 
@@ -80,22 +80,18 @@ pub(crate) fn declared(flags: &[String]) -> Result<Resources, String> {
 }
 
 /// Formats what is free, for example `gpu=1/4 mem=24GiB/120GiB`.
-pub(crate) fn free_in_words(resources: &WorkerResources) -> Vec<String> {
+pub(crate) fn format_free(resources: &WorkerResources) -> Vec<String> {
     let each = |(name, offered): (&str, &Resource)| {
         let free = resources.free.get(name).map_or(0, Resource::amount);
-        format!(
-            "{name}={}/{}",
-            amount_in_words(name, free),
-            amount_in_words(name, offered.amount())
-        )
+        format!("{name}={}/{}", format_amount(name, free), format_amount(name, offered.amount()))
     };
     resources.offered.iter().map(each).collect()
 }
 
 /// Formats CPU time and peak memory. Empty if neither is known.
-pub(crate) fn usage_in_words(usage: Usage) -> String {
-    let cpu = usage.cpu_ms.map(|ms| format!("{} of CPU time", in_words(ms)));
-    let memory = usage.peak_memory_bytes.map(|it| format!("{} of memory", bytes_in_words(it)));
+pub(crate) fn format_usage(usage: Usage) -> String {
+    let cpu = usage.cpu_ms.map(|ms| format!("{} of CPU time", format_ms(ms)));
+    let memory = usage.peak_memory_bytes.map(|it| format!("{} of memory", format_bytes(it)));
     cpu.into_iter().chain(memory).collect::<Vec<_>>().join(", ")
 }
 

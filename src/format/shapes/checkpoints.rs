@@ -8,8 +8,8 @@ use serde::Serialize;
 use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
-use crate::jobs::duration::in_words;
-use crate::jobs::resources::bytes_in_words;
+use crate::jobs::duration::format_ms;
+use crate::jobs::resources::format_bytes;
 
 /// Maximum length of a value that is shown in one line.
 const SHOWN_CHARS_MAX: usize = 60;
@@ -65,17 +65,17 @@ impl CheckpointShape {
 }
 
 /// Returns how long a step ran. Empty if that is unknown.
-pub(crate) fn duration_in_words(saved: &Checkpoint) -> String {
+pub(crate) fn format_step_duration(saved: &Checkpoint) -> String {
     // Milliseconds are noise beside a minute.
     let round = |ms: u64| if ms < 60_000 { ms } else { ms - ms % 1000 };
-    saved.duration_ms.map(round).map(in_words).unwrap_or_default()
+    saved.duration_ms.map(round).map(format_ms).unwrap_or_default()
 }
 
 /// Returns a value if it is one short line of text, and its size otherwise.
-pub(crate) fn value_in_words(saved: &Checkpoint) -> String {
+pub(crate) fn format_value(saved: &Checkpoint) -> String {
     let is_short =
         |text: &&str| !text.contains('\n') && text.chars().nth(SHOWN_CHARS_MAX).is_none();
     let text = str::from_utf8(&saved.value).ok().map(|text| text.trim_end_matches('\n'));
-    let size = || format!("({})", bytes_in_words(saved.value.len() as u64));
+    let size = || format!("({})", format_bytes(saved.value.len() as u64));
     text.filter(is_short).map_or_else(size, String::from)
 }

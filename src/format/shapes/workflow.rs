@@ -116,7 +116,7 @@ impl From<Workflow> for WorkflowShape {
 }
 
 /// Formats counts as in `998 completed, 2 failed`.
-pub(crate) fn counts_in_words(counts: StatusCounts) -> String {
+pub(crate) fn format_counts(counts: StatusCounts) -> String {
     let present = Status::ALL.into_iter().filter(|status| counts.of(*status) > 0);
     let each = present.map(|status| format!("{} {}", grouped(counts.of(status)), status.as_str()));
     each.collect::<Vec<_>>().join(", ")

@@ -15,7 +15,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
 use crate::jobs::options::{Options, known};
 use crate::jobs::output_layout::{Layout, Span, Stream};
-use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, is_stdout_cut, limit_in_words};
+use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, format_limit, is_stdout_cut};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 
@@ -366,8 +366,8 @@ impl JobView {
     }
 
     /// Formats how much output the job keeps.
-    pub(crate) fn output_limit_in_words(&self) -> String {
-        limit_in_words(self.options.as_deref().unwrap_or(Options::NONE).output_limit())
+    pub(crate) fn format_output_limit(&self) -> String {
+        format_limit(self.options.as_deref().unwrap_or(Options::NONE).output_limit())
     }
 
     /// Returns the error message to show when [`JobView::is_stdout_cut`] is true.
@@ -375,7 +375,7 @@ impl JobView {
         format!(
             "the result of job {} is truncated: only {} of its output is stored (see keep-output)",
             self.id,
-            self.output_limit_in_words()
+            self.format_output_limit()
         )
     }
 }

@@ -1,6 +1,6 @@
 //! An explanation of a job's state, and the sentences that `raftq why` prints.
 
-use crate::jobs::duration::in_words as span;
+use crate::jobs::duration::format_ms as span;
 use crate::jobs::job::Status;
 use crate::jobs::reason::{Chosen, JobReason, ReasonKeys, count, roughly, worded_reason};
 use crate::types::{Index, JobId, Millis, QueueName, Tag, WorkerId};
@@ -47,7 +47,7 @@ impl DetailedExplanation {
                     Some(at) => format!("starts in {}", left(at)),
                     None => "is pending".into(),
                 };
-                let ended = ended_so(*exit_code, Some(error));
+                let ended = format_result(*exit_code, Some(error));
                 format!("Attempt {before} has ended{ended}; attempt {attempt} {when}.")
             }
             JobReason::After { job, status, worker, more } => {
@@ -122,7 +122,7 @@ impl DetailedExplanation {
                     Some(worker) => format!("in attempt {attempt} on {worker}"),
                     None => format!("before attempt {attempt} started"),
                 };
-                let how = ended_so(*exit_code, error.as_deref());
+                let how = format_result(*exit_code, error.as_deref());
                 format!("It {} {} ago, {by}{how}.", self.status.as_str_past(), ago(since_ms))
             }
             worded_reason!(text) => text.clone(),
@@ -206,7 +206,7 @@ fn behind(priority: u8, ahead: u64, higher: u64, is_more: bool) -> String {
 
 /// Formats an attempt's result, prefixed with a colon. Omits the exit code if the error already
 /// contains it.
-fn ended_so(exit_code: Option<i32>, error: Option<&str>) -> String {
+fn format_result(exit_code: Option<i32>, error: Option<&str>) -> String {
     let code = exit_code.map(|code| format!("exit code {code}"));
     match (code, error.filter(|error| !error.is_empty())) {
         (None, None) => String::new(),
@@ -226,7 +226,7 @@ mod tests {
     use crate::jobs::queue_rules::Rate;
     use crate::jobs::reason::{Explanation, Reason};
 
-    fn say(reason: &Reason) -> String {
+    fn sentence_of(reason: &Reason) -> String {
         let explanation = Explanation {
             id: JobId([1; 16]),
             queue: QueueName::new("mail").unwrap(),
@@ -334,7 +334,7 @@ mod tests {
             ),
         ];
         for (reason, sentence) in cases {
-            assert_eq!(say(&reason), sentence);
+            assert_eq!(sentence_of(&reason), sentence);
         }
     }
 }

@@ -213,7 +213,7 @@ impl FromIterator<(String, Resource)> for Resources {
 impl fmt::Display for Resources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let each = self.iter().map(|(name, resource)| match resource {
-            Resource::Amount(amount) => format!("{name}={}", amount_in_words(name, *amount)),
+            Resource::Amount(amount) => format!("{name}={}", format_amount(name, *amount)),
             Resource::Devices(_) => format!("{name}={resource}"),
         });
         f.write_str(&each.collect::<Vec<_>>().join(" "))
@@ -290,12 +290,12 @@ pub(crate) fn parse_amount(text: &str) -> Result<u64, String> {
 }
 
 /// Formats an amount for people. Memory has a unit, and may be rounded.
-pub(crate) fn amount_in_words(name: &str, amount: u64) -> String {
-    if name == MEMORY { bytes_in_words(amount) } else { amount.to_string() }
+pub(crate) fn format_amount(name: &str, amount: u64) -> String {
+    if name == MEMORY { format_bytes(amount) } else { amount.to_string() }
 }
 
 /// Formats a size with at most one decimal, rounded down: `512MiB`, `1.5GiB`.
-pub(crate) fn bytes_in_words(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let (shift, unit) = units.into_iter().find(|(it, _)| bytes >> it > 0).unwrap_or((0, "B"));
     match (u128::from(bytes) * 10) >> shift {
@@ -322,7 +322,7 @@ mod tests {
         for text in ["", "GiB", "0.5", "-1", "1x", "1e3", "1.2.3G", "99999999999T", "１"] {
             assert!(parse_amount(text).is_err(), "{text}");
         }
-        assert_eq!([0, 1536 << 20, 24 << 30].map(bytes_in_words), ["0B", "1.5GiB", "24GiB"]);
+        assert_eq!([0, 1536 << 20, 24 << 30].map(format_bytes), ["0B", "1.5GiB", "24GiB"]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::collections::CollectExt;
 use crate::jobs::resources::{
-    RESOURCE_BYTES, Resource, amount_fault, amount_in_words, count_fault, name_fault, parse_amount,
+    RESOURCE_BYTES, Resource, amount_fault, count_fault, format_amount, name_fault, parse_amount,
 };
 
 /// The amounts of resources that a job needs, by name.
@@ -71,7 +71,7 @@ impl Needs {
 impl FromIterator<(String, u64)> for Needs {
     fn from_iter<I: IntoIterator<Item = (String, u64)>>(needs: I) -> Self {
         let by_name = needs.into_iter().collect_map();
-        let each = by_name.iter().map(|(name, amount)| match amount_in_words(name, *amount) {
+        let each = by_name.iter().map(|(name, amount)| match format_amount(name, *amount) {
             words if parse_amount(&words) == Ok(*amount) => format!("{name}={words}"),
             _ => format!("{name}={amount}"),
         });

@@ -55,7 +55,7 @@ impl Caller {
         let is_loopback = ip.is_loopback() && own.ip().to_canonical().is_loopback();
         let owner = || (trusts_socket_owner && is_loopback).then(|| peer_user::user_of(other, own));
         let user = owner().flatten().or_else(|| local_auth::prover(other, own));
-        match user.filter(|user| !peer_user::is_anybody(*user)) {
+        match user.filter(|user| !peer_user::is_overflow_uid(*user)) {
             Some(user) => Self::User(user),
             None if is_loopback => Self::Somebody,
             None => Self::Encrypted(ip),

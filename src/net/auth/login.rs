@@ -10,7 +10,7 @@ use crate::jobs::access::{Pass, Secret};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
 use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, JobTokens};
-use crate::net::auth::{Caller, not_yet};
+use crate::net::auth::{Caller, not_ready};
 use crate::net::permits::Places;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
@@ -68,7 +68,8 @@ async fn limited<T>(
     places: &Places,
     check: impl Future<Output = Result<T, Refusal>>,
 ) -> Result<T, Refusal> {
-    let busy = || not_yet("this node cannot check the token right now: retry, or use another node");
+    let busy =
+        || not_ready("this node cannot check the token right now: retry, or use another node");
     let _place = places.take().ok_or_else(busy)?;
     match timeout(TIMEOUT, check).await {
         Ok(Err(refusal)) if refusal.code != Code::Unauthenticated => Err(busy()),

@@ -97,18 +97,18 @@ fn unauthenticated(text: impl Into<String>) -> Refusal {
     Refusal::new(Code::Unauthenticated, text.into())
 }
 
-pub(super) fn not_yet(text: &str) -> Refusal {
+pub(super) fn not_ready(text: &str) -> Refusal {
     Refusal { retry_after_ms: Some(RETRY_MS), ..Refusal::unavailable(text) }
 }
 
 fn behind(state: &State) -> Refusal {
     if state.members.cluster.is_unknown() {
-        return not_yet(
+        return not_ready(
             "this node is not part of a cluster yet, so it cannot check credentials: start a \
              majority of the nodes, or use another node",
         );
     }
-    not_yet(
+    not_ready(
         "this node cannot check credentials until it has caught up with its cluster: retry, or \
          use another node",
     )
@@ -349,7 +349,7 @@ impl Auth {
             return without_token.ok_or_else(|| match token {
                 _ if is_behind => behind(state),
                 Some(_) => unknown_token(),
-                None => self.stranger(caller),
+                None => self.unknown_caller(caller),
             });
         };
         if is_behind {
@@ -361,7 +361,7 @@ impl Auth {
             (Ok(pass), _) => Ok(pass),
             // A token from another cluster is ignored if the caller does not need a token here.
             (Err(_), Some(pass)) if state.keys.is_foreign(id) => Ok(pass),
-            (Err(_), _) if is_unknown && is_isolated => Err(not_yet(
+            (Err(_), _) if is_unknown && is_isolated => Err(not_ready(
                 "this node does not know the token, and cannot check it without a leader: retry, \
                  or use another node",
             )),
@@ -392,7 +392,7 @@ impl Auth {
             && token_format::id(token).is_some_and(is_unknown)
     }
 
-    fn stranger(&self, caller: &Caller) -> Refusal {
+    fn unknown_caller(&self, caller: &Caller) -> Refusal {
         let (owner, name) = (peer_user::name_of(self.owner), caller.name());
         let is_user = matches!(caller, Caller::User(_)) && !name.contains(' ');
         let for_whom = if is_user { &name } else { "NAME" };

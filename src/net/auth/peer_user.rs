@@ -41,7 +41,7 @@ pub(super) fn user_of(other: SocketAddr, own: SocketAddr) -> Option<u32> {
         Ok(user) => user,
         Err(error) => {
             log::trace!("sock_diag cannot find the owner of socket {other}: {error}");
-            look(other, own)
+            scan_proc_net(other, own)
         }
     }
 }
@@ -106,7 +106,7 @@ fn read(answer: &[u8]) -> Option<u32> {
 }
 
 /// Looks up the owner in `/proc/net`, whose tables grow with the number of connections.
-fn look(other: SocketAddr, own: SocketAddr) -> Option<u32> {
+fn scan_proc_net(other: SocketAddr, own: SocketAddr) -> Option<u32> {
     let find = |table: &str, other: String, own: String| {
         fs::read_to_string(table).ok()?.lines().find_map(|line| user_in(line, &other, &own))
     };
@@ -160,7 +160,7 @@ pub fn name_of(user: u32) -> String {
 /// Returns whether `user` is the overflow uid. The kernel reports that uid for all users that the
 /// current user namespace does not map.
 #[must_use]
-pub(super) fn is_anybody(user: u32) -> bool {
+pub(super) fn is_overflow_uid(user: u32) -> bool {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let overflow: u32 =
         text("/proc/sys/kernel/overflowuid").trim().parse().unwrap_or(u32::from(u16::MAX) - 1);
@@ -186,7 +186,7 @@ mod tests {
 
     fn both(accepted: &TcpStream) -> [Option<u32>; 2] {
         let (other, own) = (accepted.peer_addr().unwrap(), accepted.local_addr().unwrap());
-        [user_of(other, own), look(plain(other), plain(own))]
+        [user_of(other, own), scan_proc_net(plain(other), plain(own))]
     }
 
     #[test]

@@ -33,7 +33,7 @@ use crate::wire::peer::repair::RepairMessage;
 const FREE_BYTES_KEPT: u64 = 16 << 20;
 
 /// How often the receiver sends a keepalive while it checks and decodes a file.
-const ALIVE_EVERY: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first message of a bulk connection.
 enum Opening {
@@ -69,17 +69,17 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
         }
         Err(error) => Err(error),
     };
-    let last_word = match ended {
-        Ok(last_word) => last_word,
+    let take_final_update = match ended {
+        Ok(take_final_update) => take_final_update,
         Err(error) => {
             log::info!("the snapshot transfer from node {node} was interrupted: {error}");
             return;
         }
     };
-    if let BulkMessage::Decline { reason, .. } = &last_word {
+    if let BulkMessage::Decline { reason, .. } = &take_final_update {
         log::info!("declined a snapshot from node {node}: {reason}");
     }
-    if let Err(error) = send_message(ctx, &mut frames, &last_word).await {
+    if let Err(error) = send_message(ctx, &mut frames, &take_final_update).await {
         log::debug!("cannot send the result of the snapshot transfer to node {node}: {error}");
         return;
     }
@@ -177,12 +177,12 @@ async fn take_file(
         let count = |partial_bytes: usize| received.set(Some(next + partial_bytes as u64));
         let chunk =
             next_frame(ctx, frames, ctx.config.patience.bulk, BulkMessage::from_frame, count);
-        let heard = futures::select_biased! {
+        let next_message = futures::select_biased! {
             _ = taken_away.recv().fuse() => return Ok(Err("superseded by a newer offer".into())),
-            heard = chunk.fuse() => heard?,
+            next_message = chunk.fuse() => next_message?,
         };
         received.set(None);
-        let BulkMessage::Chunk { id, offset, data } = heard else {
+        let BulkMessage::Chunk { id, offset, data } = next_message else {
             return Ok(Err("expected a snapshot chunk".into()));
         };
         let fits = id == file.id && offset == next && !data.is_empty() && data.len() <= CHUNK_BYTES;
@@ -217,7 +217,7 @@ async fn alive<T: Send + 'static>(
 ) -> T {
     let mut working = tasks::spawn_blocking(work);
     loop {
-        if let Ok(done) = timeout(ALIVE_EVERY, &mut working).await {
+        if let Ok(done) = timeout(KEEPALIVE_INTERVAL, &mut working).await {
             return done;
         }
         if let Some(repeated) = word

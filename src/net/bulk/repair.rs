@@ -92,10 +92,10 @@ pub(crate) async fn fetch(
 pub(crate) async fn report_damage(ctx: Arc<Ctx>, found: Receiver<()>) {
     let Some(status) = ctx.shared.snapshots.status() else { return };
     // The leader that received the last report, and the time of the next report.
-    let mut told: Option<(NodeId, Ticks)> = None;
+    let mut notified: Option<(NodeId, Ticks)> = None;
     let draining = ctx.stop.draining();
     while !ctx.stop.is_draining() {
-        if told.is_none() && status.is_damaged.value() == 0 {
+        if notified.is_none() && status.is_damaged.value() == 0 {
             futures::select_biased! {
                 _ = draining.recv().fuse() => return,
                 signal = found.recv().fuse() => if signal.is_err() { return },
@@ -103,20 +103,20 @@ pub(crate) async fn report_damage(ctx: Arc<Ctx>, found: Receiver<()>) {
         }
         task::sleep(REPORT_POLL).await;
         let is_damaged = status.is_damaged.value() > 0;
-        if !is_damaged && told.is_none() || !is_supported(&ctx) {
+        if !is_damaged && notified.is_none() || !is_supported(&ctx) {
             continue;
         }
         let leader = ctx.shared.view.load().leader.clone();
         let Some(leader) = leader.filter(|leader| leader.id != ctx.config.node) else { continue };
         let now = (ctx.shared.clock)();
-        if is_damaged && told.is_some_and(|(id, due)| id == leader.id && now < due) {
+        if is_damaged && notified.is_some_and(|(id, due)| id == leader.id && now < due) {
             continue;
         }
         match send(&ctx, leader.id, &leader.addr, RepairMessage::Damage(is_damaged)).await {
             Ok(frames) => {
                 connection::linger_frames(frames, ctx.config.patience.linger).await;
                 let due = Ticks(now.0 + ticks_in(REPORT_LIFETIME) / 3);
-                told = is_damaged.then_some((leader.id, due));
+                notified = is_damaged.then_some((leader.id, due));
             }
             Err(error) => log::debug!("cannot report damage to node {}: {error}", leader.id),
         }

@@ -234,7 +234,7 @@ impl Pause {
 /// Maintains the link to a peer until its queue is dropped. Names are resolved on each dial.
 pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: Outbox) {
     let mut pause = Pause(PAUSE_MIN);
-    let mut last_said = String::new();
+    let mut last_error = String::new();
     while !outbox.queue.is_closed() {
         let addrs = target.addrs();
         for (place, addr) in addrs.iter().enumerate() {
@@ -250,7 +250,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                              option, unless its address has just changed"
                         );
                     }
-                    last_said.clear();
+                    last_error.clear();
                     pause = Pause(PAUSE_MIN);
                     outbox.open(socket);
                     ctx.shared.inbox.note_new_link();
@@ -266,7 +266,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                     if matches!(error, CallError::Refused(_)) {
                         pause = Pause(PAUSE_MAX);
                     }
-                    log_if_changed(&mut last_said, to, addr, &error);
+                    log_if_changed(&mut last_error, to, addr, &error);
                 }
             }
         }
@@ -289,19 +289,19 @@ async fn dial(ctx: &Ctx, to: NodeId, addr: &str, target: &Target) -> Result<Call
 
 /// Logs an error only if it differs from the previous error, because a node that is down is dialled
 /// every second.
-fn log_if_changed(last_said: &mut String, to: NodeId, addr: &str, error: &CallError) {
-    let said = error.to_string();
-    if *last_said == said {
+fn log_if_changed(last_error: &mut String, to: NodeId, addr: &str, error: &CallError) {
+    let error_text = error.to_string();
+    if *last_error == error_text {
         return;
     }
     match error {
         CallError::Unreachable(cause) => match tls_failure(cause) {
             Some(why) => log::error!("TLS handshake with node {to} at {addr} failed: {why}"),
-            None => log::info!("node {to} at {addr} is {said}"),
+            None => log::info!("node {to} at {addr} is {error_text}"),
         },
-        CallError::Refused(_) => log::error!("no link to node {to} at {addr}: {said}"),
+        CallError::Refused(_) => log::error!("no link to node {to} at {addr}: {error_text}"),
     }
-    *last_said = said;
+    *last_error = error_text;
 }
 
 /// Sends queued messages until the link breaks, and returns the cause.
@@ -325,7 +325,7 @@ async fn use_link(
     let ended = loop {
         let sent = futures::select_biased! {
             why = distrusted => Err(why),
-            said = connection::next_on_link(&mut frames).fuse() => Err(unexpected(said)),
+            result = connection::next_on_link(&mut frames).fuse() => Err(unexpected(result)),
             batch = outbox.batch().fuse() => match batch {
                 Some(Batch { items, bytes }) => {
                     let sent = send(ctx, &mut frames, items).await;
@@ -349,8 +349,8 @@ async fn use_link(
 }
 
 /// A peer sends nothing here after its welcome. It responds on its own outgoing link.
-fn unexpected(said: Result<crate::wire::frame::Frame, FrameError>) -> io::Error {
-    match said {
+fn unexpected(result: Result<crate::wire::frame::Frame, FrameError>) -> io::Error {
+    match result {
         Ok(_) => io::Error::new(ErrorKind::InvalidData, "unexpected frame on an outgoing link"),
         Err(error) => connection::io_error(error),
     }
@@ -433,7 +433,7 @@ mod tests {
     }
 
     /// Reads one message. An invalid frame fails the test.
-    fn heard(far: &mut TcpStream, received: &mut BytesMut) -> PeerMessage {
+    fn read_message(far: &mut TcpStream, received: &mut BytesMut) -> PeerMessage {
         let mut chunk = [0; 4096];
         loop {
             if let Some(frame) = FrameCodec::new(BODY_BYTES_MAX).decode(received).unwrap() {
@@ -451,7 +451,7 @@ mod tests {
         outbox.open(Some(near));
         assert!(queue.send(append(10)));
         assert!(outbox.queue.is_empty());
-        assert_eq!(heard(&mut far, &mut BytesMut::new()), append(10));
+        assert_eq!(read_message(&mut far, &mut BytesMut::new()), append(10));
         assert!(queue.send(append(DIRECT_BYTES_MAX)));
         assert!(queue.send(append(11)), "behind what waits");
         assert_eq!(outbox.queue.len(), 2);
@@ -461,7 +461,11 @@ mod tests {
         outbox.written(batch.bytes);
         outbox.written(task::block_on(outbox.batch()).unwrap().bytes);
         assert!(queue.send(append(13)));
-        assert_eq!(heard(&mut far, &mut BytesMut::new()), append(13), "nothing waits any more");
+        assert_eq!(
+            read_message(&mut far, &mut BytesMut::new()),
+            append(13),
+            "nothing waits any more"
+        );
     }
 
     /// After a partial write, the rest of the message is sent before anything else.
@@ -480,9 +484,9 @@ mod tests {
         let reader = std::thread::Builder::new().spawn(move || {
             let mut received = BytesMut::new();
             for number in 0..sent {
-                assert_eq!(heard(&mut far, &mut received), append(4000 + number));
+                assert_eq!(read_message(&mut far, &mut received), append(4000 + number));
             }
-            assert_eq!(heard(&mut far, &mut received), append(7));
+            assert_eq!(read_message(&mut far, &mut received), append(7));
         });
         task.set_nonblocking(false).unwrap();
         for item in task::block_on(outbox.batch()).unwrap().items {
@@ -512,7 +516,7 @@ mod tests {
         let (near, mut far) = sockets();
         outbox.open(Some(near));
         assert!(queue.send(append(2)));
-        assert_eq!(heard(&mut far, &mut BytesMut::new()), append(2));
+        assert_eq!(read_message(&mut far, &mut BytesMut::new()), append(2));
     }
 
     #[test]

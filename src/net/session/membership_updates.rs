@@ -16,7 +16,7 @@ use crate::wire::hello::Nodes;
 pub(super) struct NodesWatch {
     ctx: Arc<Ctx>,
     /// The view that the client last received.
-    told: Arc<View>,
+    announced: Arc<View>,
     /// Closed when the routes change.
     rerouted: Receiver<()>,
     /// The waker registered with `rerouted`. While the waker stays registered, polling costs one
@@ -28,7 +28,7 @@ impl NodesWatch {
     pub(super) fn new(ctx: &Arc<Ctx>) -> Self {
         // Subscribe before loading the view, so that no change is missed.
         let rerouted = ctx.shared.view.rerouted();
-        Self { told: ctx.shared.view.load(), rerouted, waker: None, ctx: Arc::clone(ctx) }
+        Self { announced: ctx.shared.view.load(), rerouted, waker: None, ctx: Arc::clone(ctx) }
     }
 
     /// Returns a frame to send if the node list has changed. The next change wakes the task.
@@ -39,11 +39,11 @@ impl NodesWatch {
         }
         let mut former = None;
         while self.rerouted.poll_next_unpin(cx).is_ready() {
-            former.get_or_insert_with(|| handshake::nodes(&self.ctx.config, &self.told));
+            former.get_or_insert_with(|| handshake::nodes(&self.ctx.config, &self.announced));
             *self = Self::new(&self.ctx);
         }
         self.waker = Some(cx.waker().clone());
-        let (former, nodes) = (former?, handshake::nodes(&self.ctx.config, &self.told));
-        (nodes != former).then(|| Nodes { leader: self.told.leader.clone(), nodes }.to_frame())
+        let (former, nodes) = (former?, handshake::nodes(&self.ctx.config, &self.announced));
+        (nodes != former).then(|| Nodes { leader: self.announced.leader.clone(), nodes }.to_frame())
     }
 }

@@ -70,7 +70,7 @@ const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
 
 /// Limits reads of queue images: a connection can have at most this many unsent responses from
 /// them. Each response may list a thousand jobs. Further requests wait in `questions`.
-const IMAGES_AT_ONCE: usize = 8;
+const IMAGE_READS_MAX: usize = 8;
 
 /// New image reads wait while a connection's unsent responses use this much memory. This limits the
 /// payloads that are loaded for a stalled client.
@@ -296,7 +296,7 @@ struct Submits {
 
 /// A request to be served from a queue image.
 #[derive(Debug)]
-struct Question {
+struct ImageRead {
     number: u32,
     image: Box<Image>,
     request: Request,
@@ -317,7 +317,7 @@ struct Session {
     is_old_client: bool,
     is_old_cli: bool,
     /// Requests waiting to read an image.
-    questions: VecDeque<Question>,
+    questions: VecDeque<ImageRead>,
     /// The memory reserved for each image read that is running or has a queued response.
     reading: BTreeMap<u32, Hold>,
     /// Responses to write at the end of the turn.
@@ -336,7 +336,7 @@ impl Session {
         loop {
             let now = (self.ctx.shared.clock)();
             if reader.end.is_none() {
-                unfinished.look(&mut reader, now);
+                unfinished.check_progress(&mut reader, now);
             }
             let deadline = self.direct.in_flight().deadline();
             if let Some(deadline) = deadline {
@@ -624,7 +624,7 @@ impl Session {
             Answer::Reply(reply) => reply,
             Answer::Changes(slice) => slice.reply(),
             Answer::Image { image, request } => {
-                self.questions.push_back(Question { number, image, request });
+                self.questions.push_back(ImageRead { number, image, request });
                 return self.read_images();
             }
             Answer::Look(_) => {
@@ -646,7 +646,7 @@ impl Session {
     /// out.
     fn read_images(&mut self) {
         let is_free = |reading: &BTreeMap<u32, Hold>| {
-            reading.len() < IMAGES_AT_ONCE
+            reading.len() < IMAGE_READS_MAX
                 && reading.values().map(Hold::bytes).sum::<usize>() < READ_BYTES_AT_ONCE
         };
         while is_free(&self.reading) {
@@ -665,7 +665,7 @@ impl Session {
                 self.refuse_tracked(question.number, admission::full(message));
                 continue;
             };
-            let Question { number, image, request } = question;
+            let ImageRead { number, image, request } = question;
             if self.read_image(number, image, request) {
                 self.reading.insert(number, hold);
             }
@@ -724,7 +724,7 @@ struct Unfinished {
 const STALLED_CHECKS_MAX: u32 = 3;
 
 impl Unfinished {
-    fn look(&mut self, reader: &mut Reader, now: Ticks) {
+    fn check_progress(&mut self, reader: &mut Reader, now: Ticks) {
         if reader.frames.read_buffer().is_empty() {
             *self = Self::default();
         } else if self.next_check.is_some_and(|at| now >= at) {

@@ -5,16 +5,16 @@ use crate::replica::view::Look;
 use crate::types::{JobId, TICK_MS};
 
 /// `Ok` is a response without its final status line. `Err` has the form `CODE message`.
-pub(super) type Answered = Result<String, String>;
+pub(super) type TextResponse = Result<String, String>;
 
 /// Returns the header line for responses that may differ between nodes.
 pub(super) fn local(look: &Look) -> String {
     let cluster = &look.cluster;
-    let heard = cluster.leader.and_then(|leader| {
+    let last_contact = cluster.leader.and_then(|leader| {
         let peer = look.raft.peers.iter().find(|peer| peer.id == leader)?;
         peer.ticks_since_heard
     });
-    let contact = match (look.raft.role, cluster.leader, heard) {
+    let contact = match (look.raft.role, cluster.leader, last_contact) {
         (Role::Leader, ..) => "leads".into(),
         (_, Some(_), Some(ticks)) => {
             format!("last leader contact {} ms ago", ticks.saturating_mul(TICK_MS))
@@ -29,7 +29,7 @@ pub(super) fn local(look: &Look) -> String {
     )
 }
 
-pub(super) fn not_here(look: &Look, id: JobId) -> String {
+pub(super) fn not_found_locally(look: &Look, id: JobId) -> String {
     let known = if look.machine.is_known(id) { "was purged" } else { "is unknown" };
     format!("NOT_FOUND job {id} {known} here")
 }

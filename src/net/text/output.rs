@@ -1,12 +1,12 @@
 //! The text-mode command `output`, which shows a finished job's stored output.
 
 use crate::jobs::terminal::{Colours, readable};
-use crate::net::text::local::{Answered, local, not_here};
+use crate::net::text::local::{TextResponse, local, not_found_locally};
 use crate::replica::view::Look;
 use crate::types::JobId;
 
-pub(super) fn answer(look: &Look, id: JobId) -> Answered {
-    let Some(job) = look.machine.job(id) else { return Err(not_here(look, id)) };
+pub(super) fn answer(look: &Look, id: JobId) -> TextResponse {
+    let Some(job) = look.machine.job(id) else { return Err(not_found_locally(look, id)) };
     if job.stored_output_len() > 0 {
         return Err(format!(
             "FAILED_PRECONDITION the output of job {id} is too large for text mode; use: raftq logs {id}"

@@ -14,7 +14,7 @@ use crate::net::http;
 use crate::net::inbox::{Ask, ReplyTo};
 use crate::net::shared::Ctx;
 use crate::net::text::command::{Command, VERBS};
-use crate::net::text::local::{Answered, local, not_here};
+use crate::net::text::local::{TextResponse, local, not_found_locally};
 use crate::net::text::table::{Table, pairs, plain};
 use crate::net::text::{output, why};
 use crate::queue::job::Kind;
@@ -41,7 +41,7 @@ pub async fn answer(ctx: &Arc<Ctx>, command: Command) -> String {
     }
 }
 
-async fn answered(ctx: &Arc<Ctx>, command: Command) -> Answered {
+async fn answered(ctx: &Arc<Ctx>, command: Command) -> TextResponse {
     match command {
         Command::Help(verb) => Ok(help(ctx, verb.as_deref())),
         Command::Ping => Ok("pong\n".into()),
@@ -59,23 +59,27 @@ async fn answered(ctx: &Arc<Ctx>, command: Command) -> Answered {
         Command::Log { from, limit } => log_lines(ctx, from, limit).await,
         Command::Status => {
             let owned = Arc::clone(ctx);
-            from_look(ctx, move |look| Ok(status(&owned, look))).await
+            from_local_view(ctx, move |look| Ok(status(&owned, look))).await
         }
         Command::Raft => {
             let owned = Arc::clone(ctx);
-            from_look(ctx, move |look| Ok(raft(&owned, look))).await
+            from_local_view(ctx, move |look| Ok(raft(&owned, look))).await
         }
-        Command::Nodes => from_look(ctx, move |look| Ok(nodes(look))).await,
+        Command::Nodes => from_local_view(ctx, move |look| Ok(nodes(look))).await,
         Command::Jobs { queue, status, limit } => {
-            from_look(ctx, move |look| Ok(jobs(look, queue, status, limit))).await
+            from_local_view(ctx, move |look| Ok(jobs(look, queue, status, limit))).await
         }
-        Command::Job(id) => from_look(ctx, move |look| job(look, id)).await,
-        Command::Why(id) => from_look(ctx, move |look| why::answer(look, id)).await,
-        Command::Output(id) => from_look(ctx, move |look| output::answer(look, id)).await,
-        Command::Dead { limit } => from_look(ctx, move |look| Ok(dead(look, limit))).await,
-        Command::Workers { limit } => from_look(ctx, move |look| Ok(workers(look, limit))).await,
-        Command::Queues { limit } => from_look(ctx, move |look| Ok(queues(look, limit))).await,
-        Command::Cron { limit } => from_look(ctx, move |look| Ok(crons(look, limit))).await,
+        Command::Job(id) => from_local_view(ctx, move |look| job(look, id)).await,
+        Command::Why(id) => from_local_view(ctx, move |look| why::answer(look, id)).await,
+        Command::Output(id) => from_local_view(ctx, move |look| output::answer(look, id)).await,
+        Command::Dead { limit } => from_local_view(ctx, move |look| Ok(dead(look, limit))).await,
+        Command::Workers { limit } => {
+            from_local_view(ctx, move |look| Ok(workers(look, limit))).await
+        }
+        Command::Queues { limit } => {
+            from_local_view(ctx, move |look| Ok(queues(look, limit))).await
+        }
+        Command::Cron { limit } => from_local_view(ctx, move |look| Ok(crons(look, limit))).await,
         // The session handles these itself.
         Command::Auth(_) | Command::Shell | Command::Quit => Ok(String::new()),
     }
@@ -83,8 +87,11 @@ async fn answered(ctx: &Arc<Ctx>, command: Command) -> Answered {
 
 /// Builds a response on a blocking thread. Building a table may scan every job. Dropping the last
 /// reference to an old queue image is also slow.
-async fn from_look(ctx: &Ctx, make: impl FnOnce(&Look) -> Answered + Send + 'static) -> Answered {
-    let look = look(ctx).await?;
+async fn from_local_view(
+    ctx: &Ctx,
+    make: impl FnOnce(&Look) -> TextResponse + Send + 'static,
+) -> TextResponse {
+    let look = local_view(ctx).await?;
     spawn_blocking(move || make(&look)).await
 }
 
@@ -105,7 +112,7 @@ async fn ask(ctx: &Ctx, make: impl FnOnce(ReplyTo) -> Ask) -> Result<Answer, Str
     }
 }
 
-async fn look(ctx: &Ctx) -> Result<Look, String> {
+async fn local_view(ctx: &Ctx) -> Result<Look, String> {
     match ask(ctx, |reply| Ask::Look { reply }).await? {
         Answer::Look(look) => Ok(*look),
         Answer::Reply(Reply::Refused(refusal)) => Err(refused(&refusal)),
@@ -147,7 +154,7 @@ fn help(ctx: &Ctx, verb: Option<&str>) -> String {
     text
 }
 
-fn leader(ctx: &Ctx) -> Answered {
+fn leader(ctx: &Ctx) -> TextResponse {
     let view = ctx.shared.view.load();
     match &view.leader {
         Some(hint) => Ok(format!("n{} {} term={}\n", hint.id, hint.addr, hint.term)),
@@ -356,8 +363,8 @@ fn jobs(look: &Look, queue: Option<QueueName>, status: Option<Status>, limit: us
 /// their defaults.
 const OPTIONS_ALWAYS: [&str; 6] = ["priority", "tags", "unique", "ttl_ms", "timeout_ms", "retries"];
 
-fn job(look: &Look, id: JobId) -> Answered {
-    let Some(kept) = look.machine.job(id) else { return Err(not_here(look, id)) };
+fn job(look: &Look, id: JobId) -> TextResponse {
+    let Some(kept) = look.machine.job(id) else { return Err(not_found_locally(look, id)) };
     let job = kept.view_here(true);
     let body = match kept.kind {
         Kind::Command => ("command", plain(&kept.preview(usize::MAX), COMMAND_CHARS_MAX)),
@@ -555,12 +562,12 @@ fn crons(look: &Look, limit: usize) -> String {
     local(look) + &table.render() + &rest
 }
 
-async fn log_lines(ctx: &Arc<Ctx>, from: Option<Index>, limit: usize) -> Answered {
+async fn log_lines(ctx: &Arc<Ctx>, from: Option<Index>, limit: usize) -> TextResponse {
     let count = u32::try_from(limit).unwrap_or(u32::MAX);
     let from = match from {
         Some(from) => from,
         None => {
-            let last = look(ctx).await?.raft.last_index;
+            let last = local_view(ctx).await?.raft.last_index;
             Index((last.0 + 1).saturating_sub(u64::from(count)).max(1))
         }
     };

@@ -33,7 +33,7 @@ enum After {
     End,
 }
 
-struct Dialogue<'a> {
+struct TextSession<'a> {
     ctx: &'a Arc<Ctx>,
     stream: Stream,
     received: Vec<u8>,
@@ -51,7 +51,7 @@ struct Dialogue<'a> {
     token: Option<Secret>,
 }
 
-const FULL_OF_TEXT: &str = "this node has too many text connections";
+const TOO_MANY_CONNECTIONS: &str = "this node has too many text connections";
 
 enum First {
     /// An HTTP request. Its bytes remain in the buffer.
@@ -81,15 +81,15 @@ pub(in crate::net) async fn serve_since(
     is_typed: bool,
     is_reserved: bool,
 ) {
-    let mut dialogue = Dialogue { is_typed, ..Dialogue::new(ctx, stream, since) };
+    let mut dialogue = TextSession { is_typed, ..TextSession::new(ctx, stream, since) };
     let place = ctx.text.take();
     let spoken = match place {
         Some(_) => dialogue.run().await,
-        None => dialogue.reject(FULL_OF_TEXT, ctx.config.patience.linger).await,
+        None => dialogue.reject(TOO_MANY_CONNECTIONS, ctx.config.patience.linger).await,
     };
     if let Some(first) = log_end(spoken) {
         drop(place);
-        let Dialogue { stream, epoch, caller, .. } = dialogue;
+        let TextSession { stream, epoch, caller, .. } = dialogue;
         http::serve_since(ctx, stream, epoch, caller, first, is_reserved).await;
     }
 }
@@ -97,7 +97,7 @@ pub(in crate::net) async fn serve_since(
 /// Rejects a connection in its own protocol, text or HTTP. Waits up to `patience` for the first
 /// line, and as long again for the client to close.
 pub async fn refuse(ctx: &Arc<Ctx>, stream: Stream, why: &str, patience: Duration) {
-    let mut dialogue = Dialogue::new(ctx, stream, Epoch::current());
+    let mut dialogue = TextSession::new(ctx, stream, Epoch::current());
     if log_end(dialogue.reject(why, patience).await).is_some() {
         ctx.metrics().connections_refused.raise();
         http::refuse(ctx, dialogue.stream, "503 Service Unavailable", why).await;
@@ -116,7 +116,7 @@ fn log_end(ended: io::Result<Protocol>) -> Option<Vec<u8>> {
     }
 }
 
-impl<'a> Dialogue<'a> {
+impl<'a> TextSession<'a> {
     fn new(ctx: &'a Arc<Ctx>, stream: Stream, epoch: Epoch) -> Self {
         let (caller, received) = (ctx.shared.auth.identify(&stream), Vec::new());
         let (is_eof, is_shell, lines, token) = (false, false, 0, None);

@@ -1,12 +1,14 @@
 //! The text-mode command `why`, which prints one `name=sentence` line per reason.
 
-use crate::net::text::local::{Answered, local, not_here};
+use crate::net::text::local::{TextResponse, local, not_found_locally};
 use crate::net::text::table::pairs;
 use crate::replica::view::Look;
 use crate::types::JobId;
 
-pub(super) fn answer(look: &Look, id: JobId) -> Answered {
-    let Some(explanation) = look.machine.explain(id) else { return Err(not_here(look, id)) };
+pub(super) fn answer(look: &Look, id: JobId) -> TextResponse {
+    let Some(explanation) = look.machine.explain(id) else {
+        return Err(not_found_locally(look, id));
+    };
     let explanation = explanation.as_of(look.log_now);
     let about = [
         ("id", id.to_string()),

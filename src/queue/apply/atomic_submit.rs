@@ -24,7 +24,7 @@ impl Machine {
         let places = places(jobs)?;
         // Submit normally, and roll back on failure. A separate check of capacity and keys could
         // diverge from the normal submit. The clone copies only a few pointers.
-        let (before, told) = (self.clone(), events.len());
+        let (before, events_before) = (self.clone(), events.len());
         let together = EntryJobs::new(jobs);
         let mut created = Vec::with_capacity(jobs.len());
         for (position, job) in jobs.iter().enumerate() {
@@ -47,7 +47,7 @@ impl Machine {
                     continue;
                 }
                 SubmitOutcome::Taken(holder) => match places.get(&holder) {
-                    Some(first) => twice("unique key", *first),
+                    Some(first) => duplicate_rejection("unique key", *first),
                     None => SubmitOutcome::Taken(holder),
                 },
                 refused @ (SubmitOutcome::AlreadyExists
@@ -58,7 +58,7 @@ impl Machine {
             };
             if !is_planted(Bug::AtomicInPart) {
                 *self = before;
-                events.truncate(told);
+                events.truncate(events_before);
             }
             return Err(NotTaken { position, outcome });
         }
@@ -72,12 +72,12 @@ fn places(jobs: &[NewJob]) -> Result<BTreeMap<JobId, usize>, NotTaken> {
     let mut places = BTreeMap::new();
     for (position, job) in jobs.iter().enumerate() {
         if let Some(first) = places.insert(job.id, position) {
-            return Err(NotTaken { position, outcome: twice("id", first) });
+            return Err(NotTaken { position, outcome: duplicate_rejection("id", first) });
         }
     }
     Ok(places)
 }
 
-fn twice(what: &str, first: usize) -> SubmitOutcome {
+fn duplicate_rejection(what: &str, first: usize) -> SubmitOutcome {
     SubmitOutcome::Invalid(format!("job {} in this request has the same {what}", first + 1))
 }

@@ -17,13 +17,13 @@ impl Machine {
         self.note(Change { priority, ..of_job(What::Submitted, job) });
     }
 
-    pub(in crate::queue) fn record_progress(&mut self, id: JobId, said: Said) {
+    pub(in crate::queue) fn record_progress(&mut self, id: JobId, report: Said) {
         let Some(job) = self.jobs.get(&id) else { return };
         let change = Change {
             attempt: Some(job.attempt),
             worker: job.worker().cloned(),
             fence: job.fence(),
-            progress: Some(Box::new(said)),
+            progress: Some(Box::new(report)),
             ..of_job(What::Progress, job)
         };
         self.note(change);

@@ -9,7 +9,7 @@ use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::health::{AwaitedRun, ON_FAILURE_QUEUE};
 use crate::jobs::cron::{CronOrigin, CronOutcome, CronView, ON_TIME_MS};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX, Status};
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::queue::apply::entry_jobs::EntryJobs;
@@ -190,7 +190,7 @@ impl Machine {
             Some(error) => format!("Its last slot was refused: {error}"),
             None => format!("Job {job} has not finished; see: raftq why {job}"),
         };
-        let waited = in_words(waited_ms - waited_ms % 1000);
+        let waited = format_ms(waited_ms - waited_ms % 1000);
         let text =
             format!("Cron {name} has stalled: no job has finished for {waited}\n\n{cause}\n");
         let incident = Incident {

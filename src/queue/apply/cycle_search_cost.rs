@@ -12,7 +12,7 @@ pub const ENTRY_LOOKS_MAX: usize = 2 * CYCLE_JOBS_MAX;
 
 /// Maximum number of repeat visits. An entry that alternates between batches repeats a search. The
 /// repeated search reads cached data, so it costs a hundredth as much.
-const ENTRY_LOOKS_AGAIN_MAX: usize = 256 * CYCLE_JOBS_MAX;
+const ENTRY_REVISITS_MAX: usize = 256 * CYCLE_JOBS_MAX;
 
 impl Machine {
     /// Returns whether the cycle searches for one entry would exceed the limits. `batches` contains
@@ -25,7 +25,7 @@ impl Machine {
             return false;
         }
         let mut known = BTreeMap::new();
-        let (mut left, mut left_again, mut before) = (ENTRY_LOOKS_MAX, ENTRY_LOOKS_AGAIN_MAX, None);
+        let (mut left, mut left_again, mut before) = (ENTRY_LOOKS_MAX, ENTRY_REVISITS_MAX, None);
         batches.iter().any(|batch| {
             let is_same = before.replace(batch) == Some(batch);
             if let Some(looks) = known.get(batch) {
@@ -33,7 +33,7 @@ impl Machine {
                 return left_again == 0;
             }
             let is_first = known.is_empty();
-            let looks = self.looks_from(*batch, CYCLE_JOBS_MAX);
+            let looks = self.estimate_visits(*batch, CYCLE_JOBS_MAX);
             known.insert(batch, looks);
             left = left.saturating_sub(looks);
             left == 0 && !is_first
@@ -43,12 +43,12 @@ impl Machine {
     /// Returns how many jobs a cycle search may visit when a member joins this batch.
     #[must_use]
     pub fn looks_to_join(&self, batch: JobId) -> usize {
-        self.looks_from(batch, CYCLE_JOBS_MAX)
+        self.estimate_visits(batch, CYCLE_JOBS_MAX)
     }
 
     /// Estimates how many jobs a search from `start` visits, up to `max`. The estimate is an upper
     /// bound, because a job may be counted once per path.
-    pub(super) fn looks_from(&self, start: JobId, max: usize) -> usize {
+    pub(super) fn estimate_visits(&self, start: JobId, max: usize) -> usize {
         let (mut to_see, mut looks) = (vec![start], 0);
         while let Some(at) = to_see.pop() {
             let callback = self.job(at).and_then(|job| job.batch()).map(|(callback, _)| callback);

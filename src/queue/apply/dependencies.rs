@@ -6,7 +6,7 @@ use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::queue::apply::entry_jobs::EntryJobs;
-use crate::queue::apply::retry_ordering::Unmet;
+use crate::queue::apply::retry_ordering::UnmetPrerequisites;
 use crate::queue::index::cycles::TooMany;
 use crate::queue::index::dependencies::{CYCLE_JOBS_MAX, DEPENDENTS_PER_ENTRY, Dependencies, Due};
 use crate::queue::job::{End, Job};
@@ -15,7 +15,7 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level};
 
 /// A cycle search that visits fewer jobs is cheap enough to run for every retried job of an entry.
-const SMALL_SEARCH_LOOKS: usize = 16;
+const SMALL_SEARCH_VISITS: usize = 16;
 
 /// The state of a new job's prerequisites.
 #[derive(Clone, Copy, Debug, Default)]
@@ -170,7 +170,7 @@ impl Machine {
 
     /// Schedules the callback's release if its batch is done.
     pub(in crate::queue) fn check_batch(&mut self, callback: JobId) {
-        if self.jobs.get(&callback).is_some_and(|job| is_ripe(job)) {
+        if self.jobs.get(&callback).is_some_and(|job| is_releasable(job)) {
             self.note_due(Due::Batch(callback));
         }
     }
@@ -188,7 +188,7 @@ impl Machine {
                     self.notify_next(order, job, status, below, events);
                 }
                 Due::Batch(callback) => {
-                    self.dependencies.strike(order);
+                    self.dependencies.remove_notification(order);
                     self.release_callback(callback, events);
                 }
             }
@@ -206,7 +206,7 @@ impl Machine {
         events: &mut Vec<Event>,
     ) {
         let first = self.dependencies.waiting(job).next().filter(|(place, _)| *place < below);
-        let Some(first) = first else { return self.dependencies.strike(order) };
+        let Some(first) = first else { return self.dependencies.remove_notification(order) };
         let keeps_waiting =
             |id| status != Status::Completed && self.was_retried_since(id, job, order);
         if !keeps_waiting(first.1) {
@@ -218,7 +218,7 @@ impl Machine {
         if !keeps_waiting(last) {
             return self.notify_dependent(last, job, status, events);
         }
-        self.dependencies.strike(order);
+        self.dependencies.remove_notification(order);
         self.dependencies.note(order, Due::Ended { job, status, below: place });
     }
 
@@ -274,7 +274,7 @@ impl Machine {
     /// Releases or fails a finished batch's callback. First checks that the batch is still
     /// finished, because a member may have been retried.
     fn release_callback(&mut self, callback: JobId, events: &mut Vec<Event>) {
-        let Some(job) = self.jobs.get(&callback).filter(|job| is_ripe(job)) else { return };
+        let Some(job) = self.jobs.get(&callback).filter(|job| is_releasable(job)) else { return };
         let Some(members) = job.members().filter(|_| !self.is_batch_suspended(job)) else { return };
         let (policy, bad, all) =
             (job.options().if_failed(), members.ended_badly(), members.submitted());
@@ -301,7 +301,7 @@ impl Machine {
     /// Releases a retried callback whose members have finished, whatever their results. This is the
     /// rule below [`Level::ORDERING`].
     pub(in crate::queue) fn release_again(&mut self, callback: JobId) {
-        if self.jobs.get(&callback).is_some_and(|job| is_ripe(job)) {
+        if self.jobs.get(&callback).is_some_and(|job| is_releasable(job)) {
             self.change(callback, |job| job.with_members(|members| members.released = true));
         }
     }
@@ -328,7 +328,7 @@ impl Machine {
     pub(in crate::queue) fn cycle_on_retry(
         &mut self,
         job: &Job,
-        unmet: Unmet,
+        unmet: UnmetPrerequisites,
         searches_left: &mut usize,
     ) -> Option<JobId> {
         let after = job.options().after.as_slice();
@@ -344,7 +344,7 @@ impl Machine {
         {
             return through_batch;
         }
-        if self.looks_from(job.id, SMALL_SEARCH_LOOKS) >= SMALL_SEARCH_LOOKS {
+        if self.estimate_visits(job.id, SMALL_SEARCH_VISITS) >= SMALL_SEARCH_VISITS {
             *searches_left = searches_left.checked_sub(1)?;
         }
         // Allow the retry if the search reaches its limit. Otherwise a job with many dependents
@@ -363,7 +363,7 @@ impl Machine {
 }
 
 /// Returns whether a callback is ready to be released.
-fn is_ripe(job: &Job) -> bool {
+fn is_releasable(job: &Job) -> bool {
     let is_done = |members: &Members| !members.released && members.is_done();
     job.status == Status::Pending && job.members().is_some_and(is_done)
 }

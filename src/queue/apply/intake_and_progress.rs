@@ -42,11 +42,11 @@ impl Machine {
             note: cut(&report.note, NOTE_BYTES_MAX).into(),
             at_ms: self.wall(),
         };
-        let said = Said { percent: progress.percent, note: progress.note.clone() };
+        let reported = Said { percent: progress.percent, note: progress.note.clone() };
         self.change(report.job, |job| {
             job.with_extra(|extra| extra.progress = Some(Box::new(progress)));
         });
-        self.record_progress(report.job, said);
+        self.record_progress(report.job, reported);
         UpdateOutcome::Applied
     }
 

@@ -6,13 +6,13 @@ use crate::queue::job::{Job, cut};
 
 /// The part of a job's earlier state that the comparison needs.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::queue) struct Before {
+pub(in crate::queue) struct PriorState {
     status: Status,
     attempt: u32,
     was_held: bool,
 }
 
-impl Before {
+impl PriorState {
     pub(in crate::queue) fn of(job: &Job) -> Self {
         Self { status: job.status, attempt: job.attempt, was_held: job.is_held() }
     }

@@ -143,7 +143,7 @@ impl Machine {
         if job.group().is_some() {
             self.share_extra(&mut job);
         }
-        self.lock_for_a_time(&job);
+        self.lock_for_duration(&job);
         self.note_submitted(&job);
         self.insert(job);
         let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released();

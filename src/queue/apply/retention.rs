@@ -26,7 +26,7 @@ const EXPIRED_KEPT_MAX: usize = 1024;
 const CLEANUP_DELAY_MS: u64 = 1000;
 
 /// Maximum number of finished jobs that [`Machine::ended_beyond`] examines.
-const LOOKED_AT_MAX: usize = 4096;
+const EXAMINED_JOBS_MAX: usize = 4096;
 
 /// Limits the work of indexing new queue rules: each log entry scans at most this many finished
 /// jobs.
@@ -181,7 +181,7 @@ impl Machine {
         weight: impl Fn(&Job) -> u64,
     ) -> Vec<JobId> {
         let mut named = Vec::new();
-        let jobs = ended.values().take(LOOKED_AT_MAX).filter_map(|id| self.jobs.get(id));
+        let jobs = ended.values().take(EXAMINED_JOBS_MAX).filter_map(|id| self.jobs.get(id));
         for job in jobs.filter(|job| job.options().unique_for_ms.is_none()).take(max) {
             if left <= bytes {
                 break;
@@ -197,7 +197,7 @@ impl Machine {
     fn retain_by_rules(&mut self, mut most: usize) {
         let mut scans = SCANNED_PER_ENTRY_MAX;
         for name in self.indexes.take_touched() {
-            self.write_up(&name, &mut scans);
+            self.build_retention_index(&name, &mut scans);
             while most > 0 && self.forget_by_rule(&name) {
                 most -= 1;
             }
@@ -231,13 +231,13 @@ impl Machine {
     }
 
     /// Indexes the jobs that finished before the queue had a retention rule, in finish order.
-    fn write_up(&mut self, name: &QueueName, scans: &mut usize) {
+    fn build_retention_index(&mut self, name: &QueueName, scans: &mut usize) {
         let Some(Retaining { mut scanned, until, .. }) = self.retaining(name) else { return };
         if scanned == until {
             return;
         }
         while scanned < until && *scans > 0 {
-            if self.level >= Level::ORDERING && self.is_booked(name) {
+            if self.level >= Level::ORDERING && self.has_retention_index(name) {
                 scanned = until;
                 break;
             }
@@ -256,7 +256,7 @@ impl Machine {
     }
 
     /// Returns whether a queue's retention index contains all of the queue's finished jobs.
-    fn is_booked(&self, name: &QueueName) -> bool {
+    fn has_retention_index(&self, name: &QueueName) -> bool {
         let booked = self.indexes.ended(name).map_or(0, |it| it.finished.len() + it.dead.len());
         self.purgeable_counts(name).is_none_or(|counts| counts.finished() == booked as u64)
     }

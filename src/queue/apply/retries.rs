@@ -8,7 +8,7 @@ use crate::jobs::dependencies::workflow::purged_input;
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
-use crate::queue::apply::retry_ordering::Unmet;
+use crate::queue::apply::retry_ordering::UnmetPrerequisites;
 use crate::queue::digest::Fold;
 use crate::queue::index::groups::Group;
 use crate::queue::job::{End, Job, cut};
@@ -22,7 +22,7 @@ use crate::types::{Fence, JobId, Level, Millis};
 const JITTER_PART: u64 = 4;
 
 /// How the error of a released attempt starts.
-pub(in crate::queue) const GIVEN_BACK: &str = "given back";
+pub(in crate::queue) const RELEASED_PREFIX: &str = "given back";
 
 /// A release counts as an interruption only if the job has run for at least this long.
 pub(in crate::queue) const INTERRUPTION_MS_MIN: u64 = 1000;
@@ -179,7 +179,7 @@ impl Machine {
         why: Option<&str>,
         interrupted: Option<u32>,
     ) {
-        let (now, error) = (self.wall(), with_cause(GIVEN_BACK, why));
+        let (now, error) = (self.wall(), with_cause(RELEASED_PREFIX, why));
         self.change(id, |job| {
             let past = past_of(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
@@ -288,7 +288,11 @@ impl Machine {
         if let Some(holder) = holder.or_else(|| self.key_user(&job)) {
             return RetryOutcome::Taken(holder);
         }
-        let unmet = if ignores_after { Unmet::default() } else { self.unmet_prerequisites(&job) };
+        let unmet = if ignores_after {
+            UnmetPrerequisites::default()
+        } else {
+            self.unmet_prerequisites(&job)
+        };
         if let Some(other) = self.cycle_on_retry(&job, unmet, searches_left) {
             return RetryOutcome::Cycle(other);
         }
@@ -337,7 +341,7 @@ impl Machine {
         self.reopen_member(ended.batch(), ended.status);
         if let Some(job) = self.jobs.get(&ended.id).map(Arc::clone) {
             self.lock_until_end(&job);
-            self.lock_for_a_time(&job);
+            self.lock_for_duration(&job);
         }
     }
 

@@ -13,7 +13,7 @@ use crate::types::{JobId, Level};
 
 /// The prerequisites of a job that is being retried, as bits in the order of `after`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::queue) struct Unmet {
+pub(in crate::queue) struct UnmetPrerequisites {
     /// The prerequisites that are pending, running or stopping.
     pub(in crate::queue) unfinished: u64,
     /// The prerequisites that failed, were cancelled, or have an unknown result.
@@ -60,9 +60,9 @@ impl Machine {
     }
 
     /// Returns what a finished job must wait for when it is retried.
-    pub(in crate::queue) fn unmet_prerequisites(&self, job: &Job) -> Unmet {
+    pub(in crate::queue) fn unmet_prerequisites(&self, job: &Job) -> UnmetPrerequisites {
         let unfinished = self.unfinished_prerequisites(job);
-        let mut unmet = Unmet { unfinished, ..Unmet::default() };
+        let mut unmet = UnmetPrerequisites { unfinished, ..UnmetPrerequisites::default() };
         if self.level < Level::ORDERING
             || job.options().if_failed() == AfterFailed::Run
             || is_planted(Bug::RetrySkipsFailed)

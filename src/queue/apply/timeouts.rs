@@ -5,7 +5,7 @@
 
 use crate::jobs::command::{Event, UpdateOutcome};
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
@@ -100,7 +100,7 @@ impl Machine {
             return;
         }
         let timeout_ms = job.options().timeout_ms.unwrap_or_default();
-        let timeout = in_words(timeout_ms.saturating_add(job.constraints().extension_ms));
+        let timeout = format_ms(timeout_ms.saturating_add(job.constraints().extension_ms));
         let reason = format!("{TIMED_OUT} {timeout}, and its worker did not report an end");
         events.extend(withdrawn(job));
         // The deadline is measured from the assignment. After a network delay, the attempt may have

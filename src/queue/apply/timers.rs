@@ -1,7 +1,7 @@
 //! Timers on the log clock: start times, TTLs, rate limits, holds and retention.
 
 use crate::jobs::command::Event;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::queue::index::jobs::Timer;
 use crate::queue::job::End;
@@ -63,7 +63,7 @@ impl Machine {
         match (job.status, job.extra.as_deref()) {
             (Status::Pending, _) if is_due(expires_ms) => {
                 let ttl = job.options().ttl_ms.unwrap_or_default();
-                let reason = format!("not begun within its ttl of {}", in_words(ttl));
+                let reason = format!("not begun within its ttl of {}", format_ms(ttl));
                 self.end(id, End::decided(Status::Failed, &reason), events);
             }
             (Status::Pending, _) if is_due(held_ms) => {

@@ -56,8 +56,8 @@ impl Machine {
     ) -> Result<[Option<JobId>; 2], SubmitOutcome> {
         let holder = self.holder_to_replace(new, options)?;
         match self.user_to_replace(&new.queue, options).filter(|user| Some(*user) != holder) {
-            Some(user) if self.is_tied_to_others(user) => {
-                match self.is_same_but_for_replace(user, new, options) {
+            Some(user) if self.has_dependents_or_batch(user) => {
+                match self.is_same_except_replace(user, new, options) {
                     true => Ok([holder, None]),
                     false => Err(SubmitOutcome::Untied(Untied::HolderAwaited(user))),
                 }
@@ -79,7 +79,7 @@ impl Machine {
 
     /// Returns whether cancelling a job would affect its dependents or its batch. Such a job is not
     /// replaced.
-    fn is_tied_to_others(&self, id: JobId) -> bool {
+    fn has_dependents_or_batch(&self, id: JobId) -> bool {
         self.dependencies.is_awaited(id)
             || self.jobs.get(&id).is_some_and(|job| job.options().hold || job.batch().is_some())
     }
@@ -91,12 +91,12 @@ impl Machine {
     ) -> Result<Option<JobId>, SubmitOutcome> {
         let Some(holder) = self.holder_of(&new.queue, options) else { return Ok(None) };
         if !options.replace {
-            if self.level >= Level::ORDERING && !self.has_same_ties(holder, new, options) {
+            if self.level >= Level::ORDERING && !self.has_same_dependencies(holder, new, options) {
                 return Err(SubmitOutcome::Untied(Untied::HolderNotTied(holder)));
             }
             return Err(SubmitOutcome::Taken(holder));
         }
-        let is_awaited = self.is_tied_to_others(holder) || options.after.contains(holder);
+        let is_awaited = self.has_dependents_or_batch(holder) || options.after.contains(holder);
         let why = match self.status_of(holder) {
             Some(Status::Pending) if is_awaited => Untied::HolderAwaited(holder),
             Some(Status::Pending) => return Ok(Some(holder)),
@@ -106,18 +106,18 @@ impl Machine {
         };
         // An identical job is a plain duplicate, not an error. Duplicates are common when a user
         // resubmits a corrected file.
-        let is_same = self.is_same_but_for_replace(holder, new, options);
+        let is_same = self.is_same_except_replace(holder, new, options);
         Err(if is_same { SubmitOutcome::Taken(holder) } else { SubmitOutcome::Untied(why) })
     }
 
     /// Returns whether the key's holder can substitute for the new job. The holder must have the
     /// new job's prerequisites and batch.
-    fn has_same_ties(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
+    fn has_same_dependencies(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
         if options.after.is_empty() && options.batch.is_none() && !options.hold {
             return true;
         }
         let Some(held) = self.jobs.get(&holder).map(|job| job.options()) else {
-            return self.is_same_but_for_replace(holder, new, options);
+            return self.is_same_except_replace(holder, new, options);
         };
         options.after.as_slice().iter().all(|id| held.after.contains(*id))
             && (options.after.is_empty() || options.if_failed() == held.if_failed())
@@ -125,7 +125,7 @@ impl Machine {
             && (held.hold || !options.hold)
     }
 
-    fn is_same_but_for_replace(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
+    fn is_same_except_replace(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
         let (kind, body) = job::pack(&new.body);
         let body = body.here().expect("what was packed now is in memory");
         [false, true].into_iter().any(|replace| {
@@ -144,7 +144,7 @@ impl Machine {
     }
 
     /// Acquires a new job's key for `unique_for_ms`.
-    pub(in crate::queue) fn lock_for_a_time(&mut self, job: &Job) {
+    pub(in crate::queue) fn lock_for_duration(&mut self, job: &Job) {
         let options = job.options();
         if let (Some(key), Some(ms)) = (&options.unique, options.unique_for_ms) {
             let until = Some(Millis(self.now.0.saturating_add(ms)));

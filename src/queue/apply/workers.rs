@@ -118,7 +118,7 @@ impl Machine {
             let why = "the worker lost contact with the leader, and the lease expired";
             let why = (self.level >= Level::RESILIENCE).then_some(why);
             for job in former.running.values() {
-                self.take_back(*job, Loss::Released { why }, events);
+                self.requeue_lost(*job, Loss::Released { why }, events);
             }
         }
         self.end_incarnation(&former.id);
@@ -175,7 +175,7 @@ impl Machine {
                 self.end_stop(*job, *fence);
             }
             if worker.running.get(fence) == Some(job) && self.runs_under(*job, *fence) {
-                self.take_back(*job, Loss::Released { why: None }, events);
+                self.requeue_lost(*job, Loss::Released { why: None }, events);
                 count += 1;
             }
         }
@@ -183,7 +183,7 @@ impl Machine {
             self.make_room_for_changes(&worker, events);
             for (fence, job) in &worker.running {
                 if self.runs_under(*job, *fence) {
-                    self.take_back(*job, Loss::Released { why: None }, events);
+                    self.requeue_lost(*job, Loss::Released { why: None }, events);
                     count += 1;
                 }
             }
@@ -222,7 +222,7 @@ impl Machine {
         for id in worker.running.values() {
             let job = self.jobs.get(id).filter(|_| self.level >= Level::RESILIENCE);
             let blame = job.map_or(Blame::Charged, |job| crash.blame(job));
-            self.take_back(*id, Loss::Died { blame, fate, last }, events);
+            self.requeue_lost(*id, Loss::Died { blame, fate, last }, events);
         }
     }
 
@@ -266,7 +266,7 @@ impl Machine {
     }
 
     /// Requeues a running job at its old position. A job with no attempts left fails instead.
-    pub(super) fn take_back(&mut self, id: JobId, loss: Loss<'_>, events: &mut Vec<Event>) {
+    pub(super) fn requeue_lost(&mut self, id: JobId, loss: Loss<'_>, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawn(job));
         let worker = job.worker().map_or("nobody", WorkerId::as_str);

@@ -76,7 +76,7 @@ impl Cron {
     #[must_use]
     pub fn submits(&self, slot: Millis, now: Millis) -> bool {
         let is_late = now.since(slot) >= ON_TIME_MS;
-        !is_late || self.made_up < made_up_max(self.new.missed)
+        !is_late || self.made_up < catch_up_slots_max(self.new.missed)
     }
 
     /// Returns where to start searching for the slot after `slot`. Slots before that time are
@@ -84,7 +84,7 @@ impl Cron {
     #[must_use]
     pub fn resumes_after(&self, slot: Millis, now: Millis) -> Millis {
         let is_late = now.since(slot) >= ON_TIME_MS;
-        if is_late && self.made_up.saturating_add(1) >= made_up_max(self.new.missed) {
+        if is_late && self.made_up.saturating_add(1) >= catch_up_slots_max(self.new.missed) {
             return slot.max(Millis(now.0.saturating_sub(ON_TIME_MS)));
         }
         slot
@@ -196,7 +196,7 @@ fn fold_health(health: CronHealth, fold: &mut Fold) {
 }
 
 /// Returns how many consecutive missed slots may submit a job.
-fn made_up_max(missed: Missed) -> u32 {
+fn catch_up_slots_max(missed: Missed) -> u32 {
     match missed {
         Missed::Skip => 0,
         Missed::Once => 1,

@@ -20,7 +20,7 @@ pub(in crate::queue) struct TooMany;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct CycleSearch {
     places: BTreeMap<JobId, u32>,
-    jobs: Vec<Met>,
+    jobs: Vec<Visited>,
     marks: Vec<Mark>,
     searches: u32,
     /// The last search's result, or `None` if a change has invalidated it.
@@ -37,7 +37,7 @@ pub(in crate::queue) struct CycleSearch {
 
 /// Limits the repeated job expansions by walks in one entry. Beyond the limit, cached searches
 /// replace walks.
-const WALKED_AGAIN_MAX: usize = 2 * CYCLE_JOBS_MAX;
+const REPEATED_EXPANSIONS_MAX: usize = 2 * CYCLE_JOBS_MAX;
 
 /// After this many waiter lookups in one entry, cached searches are used instead of walks.
 const GAPS_MAX: usize = 32 * CYCLE_JOBS_MAX;
@@ -52,7 +52,7 @@ struct Last {
 
 /// A job that a search has encountered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Met {
+struct Visited {
     id: JobId,
     /// `None` until a search expands the job.
     next: Option<Next>,
@@ -149,7 +149,8 @@ impl CycleSearch {
         let (mut looks, mut gap) = (0, Gap::default());
         while let Some(at) = to_see.pop() {
             self.walked_again += usize::from(!self.walked.insert(at));
-            if is_sought(at) || self.walked_again > WALKED_AGAIN_MAX || self.gaps > GAPS_MAX {
+            if is_sought(at) || self.walked_again > REPEATED_EXPANSIONS_MAX || self.gaps > GAPS_MAX
+            {
                 return false;
             }
             let mut go_on = |id| {
@@ -184,7 +185,7 @@ impl CycleSearch {
     /// determines whether the search finds a cycle within the limit.
     fn search(&mut self, start: JobId, machine: &Machine) -> usize {
         self.searches += 1;
-        let start = self.meet(start);
+        let start = self.intern(start);
         let search = self.searches;
         let (mut to_see, mut order, mut looks) = (vec![start], 0, 0);
         if let Some(mark) = self.marks.get_mut(start as usize) {
@@ -215,9 +216,9 @@ impl CycleSearch {
     }
 
     /// Returns a job's index in `jobs`, adding it if necessary.
-    fn meet(&mut self, id: JobId) -> u32 {
+    fn intern(&mut self, id: JobId) -> u32 {
         *self.places.entry(id).or_insert_with(|| {
-            self.jobs.push(Met { id, next: None });
+            self.jobs.push(Visited { id, next: None });
             self.marks.push(Mark::default());
             u32::try_from(self.jobs.len() - 1).expect("the job count fits in a u32")
         })
@@ -225,12 +226,12 @@ impl CycleSearch {
 
     /// Loads a job's waiters, unless they are cached.
     fn look_up(&mut self, at: u32, machine: &Machine) {
-        let Some(Met { id, next: None }) = self.jobs.get(at as usize) else { return };
+        let Some(Visited { id, next: None }) = self.jobs.get(at as usize) else { return };
         let id = *id;
         let waiting = machine.dependencies().waiting(id).take(CYCLE_JOBS_MAX + 1);
-        let waiting = waiting.map(|(place, id)| (place, self.meet(id))).collect();
+        let waiting = waiting.map(|(place, id)| (place, self.intern(id))).collect();
         let callback = machine.job(id).and_then(|job| job.batch());
-        let callback = callback.map(|(callback, _)| self.meet(callback));
+        let callback = callback.map(|(callback, _)| self.intern(callback));
         self.looked_up += 1;
         if let Some(job) = self.jobs.get_mut(at as usize) {
             job.next = Some(Next { waiting, callback });
@@ -247,11 +248,11 @@ impl CycleSearch {
         is_last: bool,
     ) {
         let Some(at) = self.places.get(&other).copied() else { return };
-        let is_known = |job: &Met| job.next.is_some();
+        let is_known = |job: &Visited| job.next.is_some();
         if !self.jobs.get(at as usize).is_some_and(is_known) {
             return;
         }
-        let new = self.meet(id);
+        let new = self.intern(id);
         let Some(job) = self.jobs.get_mut(at as usize) else { return };
         let Some(Next { waiting, .. }) = &mut job.next else { return };
         let was_cut = waiting.len() > CYCLE_JOBS_MAX;

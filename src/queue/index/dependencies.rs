@@ -117,7 +117,7 @@ impl Dependencies {
     }
 
     /// Removes the notification at that position.
-    pub(in crate::queue) fn strike(&mut self, order: u64) {
+    pub(in crate::queue) fn remove_notification(&mut self, order: u64) {
         if let Some(due) = self.due.remove(&order) {
             self.sum.take(due.record(order));
         }

@@ -412,15 +412,15 @@ impl Registry {
 
     fn withdraw_offer(&mut self, worker: &Worker) {
         for work in worker.works() {
-            count_out(&mut self.offers, &work);
+            decrement_count(&mut self.offers, &work);
         }
         for tag in worker.tags.as_slice() {
-            count_out(&mut self.free_tags, tag);
+            decrement_count(&mut self.free_tags, tag);
         }
     }
 }
 
-fn count_out<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
+fn decrement_count<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
     let count = counts.get_mut(key).expect("an offer was counted");
     *count -= 1;
     if *count == 0 {

@@ -96,7 +96,7 @@ impl Filter {
                 .as_ref()
                 .is_none_or(|name| job.options().cron.as_ref().is_some_and(|it| it.name == *name))
             && (self.meta.is_empty() || job.options().meta.includes(&self.meta))
-            && self.is_to_come(job.id)
+            && self.is_past_cursor(job.id)
             && self.id_part.is_none_or(|part| part.fits(job.id))
             && self.since.is_none_or(|since| job.created_ms >= since)
             && self.until.is_none_or(|until| job.created_ms <= until)
@@ -104,7 +104,7 @@ impl Filter {
     }
 
     /// Returns whether an id is past the cursor.
-    fn is_to_come(&self, id: JobId) -> bool {
+    fn is_past_cursor(&self, id: JobId) -> bool {
         self.after.is_none_or(|after| if self.newest { id < after } else { id > after })
     }
 
@@ -237,7 +237,7 @@ impl Machine {
     /// sorted.
     fn list_ids(&self, filter: &Filter, ids: Vec<JobId>) -> Search {
         let flip = if filter.newest { 0 } else { u128::MAX };
-        let to_come = ids.into_iter().filter(|id| filter.is_to_come(*id));
+        let to_come = ids.into_iter().filter(|id| filter.is_past_cursor(*id));
         let mut heap: BinaryHeap<u128> =
             to_come.map(|id| u128::from_be_bytes(id.0) ^ flip).collect();
         self.page_of(filter, std::iter::from_fn(|| Some(JobId((heap.pop()? ^ flip).to_be_bytes()))))

@@ -1,9 +1,9 @@
 //! Explains a job's status from the replicated state.
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::jobs::reason::{Chosen, DetailedExplanation, JobReason, count};
-use crate::queue::apply::retries::{GIVEN_BACK, INTERRUPTION_MS_MIN};
+use crate::queue::apply::retries::{INTERRUPTION_MS_MIN, RELEASED_PREFIX};
 use crate::queue::apply::stopping_attempts::StoppingAttempt;
 use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -248,7 +248,7 @@ fn stopping(machine: &Machine, attempt: &StoppingAttempt) -> JobReason {
     } else {
         format!(
             "An attempt of job {job} is still stopping on {worker}, which may take up to {}.",
-            in_words(timeout_ms)
+            format_ms(timeout_ms)
         )
     };
     JobReason::AttemptStopping { text, job, worker, timeout_ms }
@@ -262,7 +262,7 @@ fn key_in_use(user: JobId) -> JobReason {
 
 fn interrupted(job: &Job) -> Option<JobReason> {
     let extra = job.extra.as_ref().filter(|extra| extra.interrupted > 0)?;
-    let given_back = extra.past.iter().rev().filter(|past| past.error.starts_with(GIVEN_BACK));
+    let given_back = extra.past.iter().rev().filter(|past| past.error.starts_with(RELEASED_PREFIX));
     let lasted_ms = given_back
         .map(|past| past.ended_ms.since(past.started_ms))
         .find(|ms| *ms >= INTERRUPTION_MS_MIN);

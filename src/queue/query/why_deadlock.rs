@@ -30,7 +30,7 @@ enum Wait {
 }
 
 impl Wait {
-    fn in_words(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Prerequisite => "its prerequisite",
             Self::Member => "a member of its batch",
@@ -55,7 +55,7 @@ impl Machine {
         let (_, first) = *cycle.last()?;
         let steps = cycle.iter().take(NAMED_MAX);
         let steps: Vec<_> =
-            steps.map(|(wait, it)| format!("{} ({})", name(it), wait.in_words())).collect();
+            steps.map(|(wait, it)| format!("{} ({})", name(it), wait.label())).collect();
         let text = format!(
             "It is {} a deadlock, a cycle of {} jobs: {} waits for {}{}. Cancel one of them.",
             if first.id == job.id { "in" } else { "waiting behind" },

@@ -2,7 +2,7 @@
 //!
 //! The node writes the sentences of these reasons, so they give absolute times.
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::jobs::reason::{JobReason, count};
 use crate::queue::index::groups::OFFERS_MAX;
@@ -129,7 +129,7 @@ impl Machine {
         let text = format!(
             "starts at most {} in {}; the next starts at {next}.",
             count(u64::from(rate.count), "job", "jobs"),
-            in_words(rate.per_ms)
+            format_ms(rate.per_ms)
         );
         let (group, text) = about_group(job, &text)?;
         Some(JobReason::GroupRate { text, group, until_ms, rate })

@@ -1,6 +1,6 @@
 //! Explains an attempt's lease, and the wait for a worker that is out of contact.
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::jobs::lease::{LEASE_MS_MIN, Lease, LeaseView};
 use crate::jobs::reason::JobReason;
@@ -24,7 +24,7 @@ impl Machine {
         self.out_of_contact(&lease).or_else(|| {
             let text = format!(
                 "Its lease is {}: it can run that long without contact with a leader.",
-                in_words(lease.lease_ms)
+                format_ms(lease.lease_ms)
             );
             let LeaseView { worker, lease_ms, expires_ms: until_ms, .. } = lease;
             Some(JobReason::Lease { text, worker, lease_ms, until_ms })
@@ -43,7 +43,7 @@ impl Machine {
         let text = format!(
             "{who} {worker} is out of contact, and may still be running the job until its lease of \
              {} expires. If {gone}, end the wait with `raftq worker forget {worker}`.",
-            in_words(lease.lease_ms)
+            format_ms(lease.lease_ms)
         );
         let (worker, lease_ms, until_ms) = (worker.clone(), lease.lease_ms, lease.expires_ms);
         Some(JobReason::OutOfContact { text, worker, lease_ms, since_ms, until_ms })
@@ -61,7 +61,7 @@ impl Machine {
             let text = format!(
                 "Its lease is {} instead of {wanted}, because worker {} is too old to support \
                  leases. Upgrade the worker.",
-                in_words(LEASE_MS_MIN),
+                format_ms(LEASE_MS_MIN),
                 run.worker
             );
             JobReason::LeaseUnsupported { text, worker: run.worker.clone(), lease_ms: LEASE_MS_MIN }

@@ -2,7 +2,7 @@
 
 use crate::collections::CollectExt;
 use crate::jobs::reason::JobReason;
-use crate::jobs::resources::{Resources, Size, amount_in_words};
+use crate::jobs::resources::{Resources, Size, format_amount};
 use crate::queue::index::ready_lines::Class;
 use crate::queue::index::resources::Room;
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -21,7 +21,7 @@ impl Machine {
     }
 
     /// Says why no live worker could run a job of this class and size, even if it were idle.
-    pub(crate) fn misfit(&self, class: &Class, size: &Size) -> Option<String> {
+    pub(crate) fn explain_no_fit(&self, class: &Class, size: &Size) -> Option<String> {
         if size.is_plain() || self.serving(class).any(|it| self.is_large_enough(it, size)) {
             return None;
         }
@@ -31,7 +31,7 @@ impl Machine {
             match rooms.iter().map(|room| room.amount(name)).max().unwrap_or_default() {
                 0 => Some(format!("none declares the resource `{name}`{}", self.declared(class))),
                 most if most < needed => {
-                    Some(format!("the largest has {name}={}", amount_in_words(name, most)))
+                    Some(format!("the largest has {name}={}", format_amount(name, most)))
                 }
                 _ => None,
             }
@@ -60,7 +60,7 @@ impl Machine {
     /// Returns a reason if a job is too large for all of the workers that serve it.
     pub(super) fn too_large(&self, job: &Job) -> Option<JobReason> {
         let class = job.class();
-        let misfit = self.misfit(&class, &job.size())?;
+        let misfit = self.explain_no_fit(&class, &job.size())?;
         let text = format!("It waits for a larger worker, because {misfit}.");
         Some(JobReason::TooLarge { text, workers: self.serving(&class).count() as u64 })
     }
@@ -76,7 +76,7 @@ impl Machine {
         let slots = (room.slots < size.slots()).then(|| format!("slots: {}", room.slots));
         let scarce = size.needs.iter().filter(|(name, needed)| room.amount(name) < *needed);
         let scarce =
-            scarce.map(|(name, _)| format!("{name}: {}", amount_in_words(name, room.amount(name))));
+            scarce.map(|(name, _)| format!("{name}: {}", format_amount(name, room.amount(name))));
         let text = format!(
             "It needs {size}, and no worker has that free. The closest is {worker} (free {}).",
             slots.into_iter().chain(scarce).collect::<Vec<_>>().join(", ")

@@ -45,7 +45,7 @@ impl Machine {
 pub(in crate::queue) struct LastSlots<'a> {
     machine: &'a Machine,
     alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
-    /// The results of [`LastSlots::is_worth_waiting`].
+    /// The results of [`LastSlots::needs_reserved_slot`].
     known: BTreeMap<(&'a Lane, Option<&'a GroupName>), bool>,
 }
 
@@ -94,13 +94,13 @@ impl<'a> LastSlots<'a> {
 
     fn reserves(&mut self, lane: &'a Lane, group: Option<&'a GroupName>) -> bool {
         let known = self.known.get(&(lane, group)).copied();
-        let reserves = known.unwrap_or_else(|| self.is_worth_waiting(lane, group));
+        let reserves = known.unwrap_or_else(|| self.needs_reserved_slot(lane, group));
         self.known.insert((lane, group), reserves);
         reserves
     }
 
     /// Returns whether a reserved slot is both necessary and sufficient to start a job of `lane`.
-    fn is_worth_waiting(&self, lane: &Lane, group: Option<&GroupName>) -> bool {
+    fn needs_reserved_slot(&self, lane: &Lane, group: Option<&GroupName>) -> bool {
         let workers = self.workers_for(lane);
         // When such a job ends, it frees both slots at once.
         let shares_limit =

@@ -31,7 +31,7 @@ enum Chosen {
 /// A worker's rank, including proposals. A round never frees slots, so the rank can only get worse
 /// during a round.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Standing {
+struct WorkerRank {
     load: Load,
     chosen: Chosen,
     worker: WorkerId,
@@ -41,7 +41,7 @@ struct Standing {
 #[derive(Debug)]
 struct Candidate {
     incarnation: Incarnation,
-    standing: Standing,
+    standing: WorkerRank,
     /// Whether the worker runs a suspect, or one has been proposed for it.
     has_suspect: bool,
     /// What proposals and reservations leave. The amounts are omitted if no pool needs them.
@@ -85,7 +85,7 @@ struct Pool<'a> {
     demand: Demand<'a>,
     /// The suitable workers found so far, best first. A stale rank is refreshed when its worker
     /// reaches the top of the heap.
-    workers: BinaryHeap<Reverse<Standing>>,
+    workers: BinaryHeap<Reverse<WorkerRank>>,
     /// The workers that are large enough for a sized job, unless the pool has reserved one.
     reservable: Vec<WorkerId>,
 }
@@ -278,8 +278,8 @@ fn may_reserve(candidate: Option<&Candidate>, demand: Demand<'_>) -> bool {
     candidate.is_some_and(|it| it.may_be_reserved(demand))
 }
 
-fn standing_without_proposals(place: &Place) -> Standing {
-    Standing {
+fn standing_without_proposals(place: &Place) -> WorkerRank {
+    WorkerRank {
         load: place.load,
         chosen: Chosen::Applied(place.last_assigned),
         worker: place.worker.clone(),

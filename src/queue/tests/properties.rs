@@ -751,7 +751,7 @@ fn generated_commands_reach_every_kind_of_answer() {
         let ops = ops().new_tree(&mut runner).unwrap().current();
         run(&mut Machine::new(), &ops, &mut |machine, _, applied| {
             let Some(applied) = applied else { return };
-            let told: Vec<String> = match &applied.outcome {
+            let actual: Vec<String> = match &applied.outcome {
                 Outcome::Submitted(outcomes) => {
                     outcomes.iter().map(|it| format!("{it:?}")).collect()
                 }
@@ -787,14 +787,15 @@ fn generated_commands_reach_every_kind_of_answer() {
             };
             let short =
                 |it: &String| it.split(['(', ' ', '{']).take(2).collect::<Vec<_>>().join(" ");
-            seen.extend(told.iter().map(short));
+            seen.extend(actual.iter().map(short));
             seen.extend(
-                told.iter()
+                actual
+                    .iter()
                     .filter(|it| it.starts_with("Untied"))
                     .map(|it| it.rsplit_once('(').map_or("", |(what, _)| what).into()),
             );
             for part in ["cycle", "later in"] {
-                if told.iter().any(|it| it.contains(part)) {
+                if actual.iter().any(|it| it.contains(part)) {
                     seen.insert(part.into());
                 }
             }
@@ -811,9 +812,9 @@ fn generated_commands_reach_every_kind_of_answer() {
             for job in (0..24).filter_map(|number| machine.job(id(number))) {
                 let past = job.extra.iter().flat_map(|extra| &extra.past);
                 let error = job.ending.as_ref().and_then(|ending| ending.error.clone());
-                for told in past.map(|past| past.error.clone()).chain(error) {
-                    seen.insert(told.split(' ').take(2).collect::<Vec<_>>().join(" "));
-                    if told.contains("which it is after") || told.starts_with("prerequisite ") {
+                for actual in past.map(|past| past.error.clone()).chain(error) {
+                    seen.insert(actual.split(' ').take(2).collect::<Vec<_>>().join(" "));
+                    if actual.contains("which it is after") || actual.starts_with("prerequisite ") {
                         seen.insert("which it is after".into());
                     }
                 }

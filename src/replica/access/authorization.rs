@@ -137,7 +137,7 @@ impl<W> Replica<W> {
         let is_signed = if command.is_submit() {
             self.callers.checks_references && level >= Level::ACCESS
         } else {
-            command.names_its_author() && self.below_level(Level::KEYS).is_none()
+            command.records_author() && self.below_level(Level::KEYS).is_none()
         };
         if is_signed { Command::By(by.clone(), Box::new(command)) } else { command }
     }

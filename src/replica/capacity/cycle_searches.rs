@@ -29,7 +29,7 @@ pub(in crate::replica) fn searched_batch(job: &NewJob) -> Option<JobId> {
     options.batch.filter(|_| !options.after.is_empty())
 }
 
-pub(in crate::replica) fn too_much_to_join(mut batches: Vec<JobId>) -> Refusal {
+pub(in crate::replica) fn join_budget_rejection(mut batches: Vec<JobId>) -> Refusal {
     batches.sort_unstable();
     batches.dedup();
     Refusal::invalid(format!(
@@ -42,7 +42,7 @@ pub(in crate::replica) fn too_much_to_join(mut batches: Vec<JobId>) -> Refusal {
 impl<W> Replica<W> {
     /// Rejects a submit if this turn's search budget is used up. Each batch is charged to the
     /// budget once, and the first batch is always accepted.
-    pub(in crate::replica) fn no_time_to_join(&mut self, job: &NewJob) -> Option<Refusal> {
+    pub(in crate::replica) fn check_join_budget(&mut self, job: &NewJob) -> Option<Refusal> {
         let batch = searched_batch(job)
             .filter(|batch| !self.step.cycle_searches.batches.contains(batch))?;
         if self.step.cycle_searches.looks == 0

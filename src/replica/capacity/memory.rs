@@ -28,10 +28,10 @@ const GROWTH: u64 = 2;
 
 /// If the queue is smaller than 1/4 of the reserve, something else caused the shortage. Rejecting
 /// jobs would then not help.
-const BLAMELESS_PART: u64 = 4;
+const NEGLIGIBLE_PART: u64 = 4;
 
 /// With less than 1/4 of the reserve free, the process is about to be killed.
-const BRINK_PART: u64 = 4;
+const CRITICAL_PART: u64 = 4;
 
 /// A resource whose shortage makes a node reject jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Memory {
     /// Returns whether the process is about to be killed for lack of memory.
     #[must_use]
     pub fn is_at_the_brink(&self) -> bool {
-        self.free_bytes < self.reserve_bytes() / BRINK_PART
+        self.free_bytes < self.reserve_bytes() / CRITICAL_PART
     }
 }
 
@@ -128,7 +128,7 @@ impl Room {
     pub fn short_of(&self, queue_bytes: u64) -> Option<Memory> {
         let look = self.look?;
         let reserve = look.memory.reserve_bytes();
-        if queue_bytes < reserve / BLAMELESS_PART {
+        if queue_bytes < reserve / NEGLIGIBLE_PART {
             return None;
         }
         let is_short = match self.full {

@@ -43,14 +43,14 @@ impl<W> Replica<W> {
 
     /// Returns whether the voters that keep up and satisfy `is_fit` are a majority.
     pub(in crate::replica) fn is_majority(&self, is_fit: impl Fn(NodeId) -> bool) -> bool {
-        let fit = self.voter_ids().filter(|id| self.keeps_up(*id) && is_fit(*id));
+        let fit = self.voter_ids().filter(|id| self.is_keeping_up(*id) && is_fit(*id));
         fit.count() >= majority(self.voter_ids().count())
     }
 
     /// Returns the smallest `cost` that no voter of some majority exceeds.
     fn majority_cost(&self, cost: impl Fn(NodeId) -> u64) -> u64 {
         let mut costs: Vec<u64> =
-            self.voter_ids().filter(|id| self.keeps_up(*id)).map(cost).collect();
+            self.voter_ids().filter(|id| self.is_keeping_up(*id)).map(cost).collect();
         costs.sort_unstable();
         costs.into_iter().take(majority(self.voter_ids().count())).next_back().unwrap_or(0)
     }

@@ -38,7 +38,7 @@ const RETRY_AFTER_MS: u64 = 1_000;
 pub(in crate::replica) struct ShortPeers(BTreeMap<NodeId, Ticks>);
 
 impl ShortPeers {
-    pub(in crate::replica) fn heard(&mut self, peer: NodeId, now: Ticks) {
+    pub(in crate::replica) fn record_shortage(&mut self, peer: NodeId, now: Ticks) {
         self.0.insert(peer, now);
     }
 
@@ -58,7 +58,7 @@ pub(in crate::replica) struct Shortage {
     pub(in crate::replica) peers: ShortPeers,
     /// The queue's size when this leader's shortage began. [`FINISHED_PART`] is a fraction of this
     /// size. If it used the current size, each purge would shrink the share until no job was left.
-    began_bytes: Option<u64>,
+    initial_bytes: Option<u64>,
     /// The last entry that purged jobs because of a shortage.
     forgotten_at: Option<Index>,
     /// When the log's clock was last advanced.
@@ -114,10 +114,10 @@ impl<W> Replica<W> {
     /// Proposes purges of completed and cancelled jobs while memory or disk space is low.
     pub(in crate::replica) fn make_room(&mut self) {
         if self.no_memory().is_none() {
-            self.capacity.memory.began_bytes = None;
+            self.capacity.memory.initial_bytes = None;
             return self.make_room_on_disk();
         }
-        let room = *self.capacity.memory.began_bytes.get_or_insert(self.machine.memory_bytes());
+        let room = *self.capacity.memory.initial_bytes.get_or_insert(self.machine.memory_bytes());
         if self.is_forgetting() {
             return;
         }
@@ -159,12 +159,12 @@ impl<W> Replica<W> {
             };
             self.capacity.memory.forgotten_at = self.propose(command, self.now, Waits::Nobody);
         } else if self.no_room().is_some() {
-            self.move_clock_now_and_then();
+            self.advance_clock_periodically();
         }
     }
 
     /// Advances the log's clock, so that old jobs expire.
-    fn move_clock_now_and_then(&mut self) {
+    fn advance_clock_periodically(&mut self) {
         if self.now.0.saturating_sub(self.capacity.memory.moved_at.0) >= CLOCK_TICKS {
             self.capacity.memory.moved_at = self.now;
             self.propose(Command::Tick, self.now, Waits::Nobody);

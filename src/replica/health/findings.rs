@@ -1,7 +1,7 @@
 //! Turns what a replica knows about the members into findings.
 
 use crate::collections;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::raft::configuration::Member;
 use crate::raft::quorum::majority;
 use crate::replica::core::Replica;
@@ -45,8 +45,12 @@ impl<W> Replica<W> {
         }
         health.findings.extend(self.link_findings());
         if self.leader.is_some() {
-            let others =
-                [self.clocks_in_doubt(), self.wrong_time(), self.full_queue(), self.saturation()];
+            let others = [
+                self.clock_disagreement(),
+                self.wrong_time(),
+                self.full_queue(),
+                self.saturation(),
+            ];
             health.findings.extend(others.into_iter().flatten());
         }
         collections::sort_by_key(&mut health.findings, |finding| !finding.is_problem);
@@ -67,7 +71,8 @@ impl<W> Replica<W> {
         }
         let lag_ticks = self.raft.lag_ticks(id);
         (lag_ticks > self.config.raft.liveness_ticks).then(|| {
-            let cause = format!("Node {id} is {} behind the leader.", roughly(lag_ticks * TICK_MS));
+            let cause =
+                format!("Node {id} is {} behind the leader.", format_rounded(lag_ticks * TICK_MS));
             let remedy = "If it does not catch up, check its disk and its network.";
             let is_problem = self.has_lagged_without_spare(id);
             Finding { is_problem, ..Finding::warning(kinds::LAGGING, Some(id), cause, remedy) }
@@ -129,7 +134,7 @@ impl<W> Replica<W> {
             let cause = format!(
                 "A write to the disk of node {id} has been outstanding for {}. The node neither \
                  votes nor counts towards a quorum.",
-                roughly(condition.writing_ms)
+                format_rounded(condition.writing_ms)
             );
             let remedy = "Check whether its volume is frozen, failing or full.";
             return Some(Finding::problem(kinds::DISK_STALLED, Some(id), cause, remedy));
@@ -168,12 +173,14 @@ impl<W> Replica<W> {
         })
     }
 
-    fn clocks_in_doubt(&self) -> Option<Finding> {
+    fn clock_disagreement(&self) -> Option<Finding> {
         let voters = self.raft.configuration().voters.len();
-        let doubt_ms = self.clock.doubt_ms(self.wall, self.now, voters);
-        (doubt_ms >= CLOCK_ERROR_MS_MIN).then(|| {
-            let cause =
-                format!("The clocks of the reachable nodes differ by {}.", roughly(doubt_ms));
+        let disagreement_ms = self.clock.disagreement_ms(self.wall, self.now, voters);
+        (disagreement_ms >= CLOCK_ERROR_MS_MIN).then(|| {
+            let cause = format!(
+                "The clocks of the reachable nodes differ by {}.",
+                format_rounded(disagreement_ms)
+            );
             let remedy = "Synchronize them, for example with NTP.";
             Finding::warning(kinds::CLOCK_WRONG, None, cause, remedy)
         })
@@ -217,12 +224,12 @@ impl<W> Replica<W> {
 }
 
 /// Rounds a duration to the largest unit of which it has at least two.
-pub(in crate::replica) fn roughly(ms: u64) -> String {
+pub(in crate::replica) fn format_rounded(ms: u64) -> String {
     let unit = [86_400_000, 3_600_000, 60_000].into_iter().find(|it| ms / 2 >= *it).unwrap_or(1000);
-    in_words(ms.saturating_add(unit / 2) / unit * unit)
+    format_ms(ms.saturating_add(unit / 2) / unit * unit)
 }
 
 fn relative(error_ms: i64) -> String {
     let direction = if error_ms > 0 { "ahead of" } else { "behind" };
-    format!("{} {direction}", roughly(error_ms.unsigned_abs()))
+    format!("{} {direction}", format_rounded(error_ms.unsigned_abs()))
 }

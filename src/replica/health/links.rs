@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::raft::Intake;
 use crate::replica::core::Replica;
-use crate::replica::health::roughly;
+use crate::replica::health::format_rounded;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, Level, NodeId, TICK_MS, Term, Ticks};
 use crate::wire::health::{Finding, kinds};
@@ -170,7 +170,7 @@ impl<W> Replica<W> {
     }
 
     fn commit_stall(&self) -> Option<Finding> {
-        let stall = roughly(self.commit_stall_ms()?);
+        let stall = format_rounded(self.commit_stall_ms()?);
         let cause =
             format!("No entry has committed for {stall}, so no job is accepted or started.");
         let remedy =

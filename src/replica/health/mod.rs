@@ -6,7 +6,7 @@ mod links;
 
 use std::collections::BTreeMap;
 
-pub(super) use findings::roughly;
+pub(super) use findings::format_rounded;
 
 use crate::replica::capacity::disk::Usage;
 use crate::replica::core::Replica;
@@ -172,7 +172,7 @@ impl<W> Replica<W> {
             let is_logged = match former.remove(&key) {
                 Some(true) => true,
                 // An election or a restart is normal, unless it lasts.
-                None if is_often_brief(&finding) => false,
+                None if is_often_transient(&finding) => false,
                 Some(false) | None => {
                     log::warn!("{}: {finding}", finding.severity());
                     true
@@ -203,7 +203,7 @@ impl<W> Replica<W> {
             |it: Condition| it.sync_ms.max(it.writing_ms).saturating_mul(FASTER_FACTOR) <= sync_ms;
         let is_better = |id| {
             id != self.raft.id()
-                && self.keeps_up(id)
+                && self.is_keeping_up(id)
                 && self.has_ample_room(id)
                 && (is_full || self.condition_of(id).is_some_and(is_faster))
         };
@@ -219,6 +219,6 @@ impl<W> Replica<W> {
     }
 }
 
-fn is_often_brief(finding: &Finding) -> bool {
+fn is_often_transient(finding: &Finding) -> bool {
     [kinds::NO_LEADER, kinds::UNREACHABLE, kinds::CLOCK_WRONG].contains(&finding.kind.as_str())
 }

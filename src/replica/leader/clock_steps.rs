@@ -6,7 +6,7 @@ use crate::jobs::job::NewJob;
 use crate::queue::index::crons::Cron;
 use crate::raft::core::Role;
 use crate::replica::core::Replica;
-use crate::replica::health::roughly;
+use crate::replica::health::format_rounded;
 use crate::replica::log_clock::{Offset, TOLERANCE_MS};
 use crate::replica::waiters::Waits;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -117,7 +117,7 @@ impl<W> Replica<W> {
             let text = format!(
                 "the cluster's time is {} ahead of its clocks, so the job would start early; retry, \
                  or see `raftq cluster status`",
-                roughly(ahead_ms)
+                format_rounded(ahead_ms)
             );
             Refusal { retry_after_ms: Some(BACKWARD_TICKS * TICK_MS), ..Refusal::unavailable(text) }
         })
@@ -149,7 +149,7 @@ impl<W> Replica<W> {
             log::warn!(
                 "setting the cluster's time {} by {}, to follow a majority of the clocks",
                 if is_ahead { "back" } else { "forward" },
-                roughly(error_ms.unsigned_abs())
+                format_rounded(error_ms.unsigned_abs())
             );
         }
     }

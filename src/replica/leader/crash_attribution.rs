@@ -55,7 +55,7 @@ impl<W> Replica<W> {
 
     /// Calls `spare` for the previous incarnation when a worker registers again. Does nothing if
     /// the worker has not crashed: it has stopped its jobs itself, or has kept some.
-    pub(in crate::replica) fn release_innocent_of_former(
+    pub(in crate::replica) fn release_non_suspects_of_former(
         &mut self,
         new: &Registration,
         has_kept: bool,

@@ -51,7 +51,7 @@ impl Deadlines {
     /// Returns whether all of the time allowed for an attempt has elapsed. A clock jump restarts
     /// the period. After an election, workers get one lease period to report jobs. Those jobs may
     /// have finished while there was no leader.
-    fn has_had_its_time(&self, attempt: &Overdue, now: Ticks) -> bool {
+    fn is_time_used_up(&self, attempt: &Overdue, now: Ticks) -> bool {
         let (step_ms, step) = self.step;
         let has_elapsed = attempt.since_ms >= step_ms
             || elapsed_ms(step, now) >= attempt.deadline_ms.since(attempt.since_ms);
@@ -74,7 +74,7 @@ impl<W> Replica<W> {
         }
         let Some(leader) = &self.leader else { return };
         let overdue = self.machine.overdue(self.log_time(), PER_ENTRY_MAX);
-        let overdue = overdue.filter(|attempt| self.deadlines.has_had_its_time(attempt, self.now));
+        let overdue = overdue.filter(|attempt| self.deadlines.is_time_used_up(attempt, self.now));
         let overdue: Vec<_> = overdue.map(|attempt| (attempt.job, attempt.fence)).collect();
         let draining: Vec<_> =
             leader.liveness.draining_changes(&self.machine).take(PER_ENTRY_MAX).collect();
@@ -104,8 +104,8 @@ mod tests {
     fn new_leader_waits_one_lease_for_reports() {
         let mut deadlines = Deadlines::default();
         deadlines.begin_term(Ticks(1000));
-        assert!(!deadlines.has_had_its_time(&attempt(0, 1), Ticks(1000 + LOST_TICKS - 1)));
-        assert!(deadlines.has_had_its_time(&attempt(0, 1), Ticks(1000 + LOST_TICKS)));
+        assert!(!deadlines.is_time_used_up(&attempt(0, 1), Ticks(1000 + LOST_TICKS - 1)));
+        assert!(deadlines.is_time_used_up(&attempt(0, 1), Ticks(1000 + LOST_TICKS)));
     }
 
     #[test]
@@ -113,12 +113,12 @@ mod tests {
         let mut deadlines = Deadlines::default();
         deadlines.observe(Millis(1000), Ticks(0));
         deadlines.observe(Millis(11_000), Ticks(1000));
-        assert!(deadlines.has_had_its_time(&attempt(2000, 11_000), Ticks(1000)));
+        assert!(deadlines.is_time_used_up(&attempt(2000, 11_000), Ticks(1000)));
 
         deadlines.observe(Millis(3_600_000), Ticks(1001));
         let before_the_step = attempt(10_000, 20_000);
-        assert!(!deadlines.has_had_its_time(&before_the_step, Ticks(2000)));
-        assert!(deadlines.has_had_its_time(&before_the_step, Ticks(2001)));
-        assert!(deadlines.has_had_its_time(&attempt(3_600_000, 3_600_010), Ticks(1002)));
+        assert!(!deadlines.is_time_used_up(&before_the_step, Ticks(2000)));
+        assert!(deadlines.is_time_used_up(&before_the_step, Ticks(2001)));
+        assert!(deadlines.is_time_used_up(&attempt(3_600_000, 3_600_010), Ticks(1002)));
     }
 }

@@ -37,18 +37,25 @@ struct WorkerLease {
     /// the leader itself.
     at: Ticks,
     /// Set if the worker has contacted this leader, and so may be assigned jobs.
-    spoke: bool,
+    has_contacted: bool,
     /// Set while the lease rests only on this leader's election.
     is_presumed: bool,
     draining: bool,
     /// Set if a `WorkerLost` entry was proposed for this worker. If this node remains the leader,
     /// that entry will commit and end this incarnation. Later heartbeats cannot prevent that.
-    judged: bool,
+    is_loss_proposed: bool,
 }
 
 impl WorkerLease {
     fn new(incarnation: Incarnation, at: Ticks) -> Self {
-        Self { incarnation, at, spoke: false, is_presumed: false, draining: false, judged: false }
+        Self {
+            incarnation,
+            at,
+            has_contacted: false,
+            is_presumed: false,
+            draining: false,
+            is_loss_proposed: false,
+        }
     }
 }
 
@@ -56,12 +63,12 @@ impl WorkerLease {
 /// leases.
 #[derive(Debug, Default)]
 pub struct Liveness {
-    heard: BTreeMap<WorkerId, WorkerLease>,
+    leases: BTreeMap<WorkerId, WorkerLease>,
 }
 
 impl Liveness {
     pub fn clear(&mut self) {
-        self.heard.clear();
+        self.leases.clear();
     }
 
     /// Renews the lease of every live worker, after an election or a stall of the leader. A worker
@@ -73,10 +80,10 @@ impl Liveness {
             }
             let presumed =
                 WorkerLease { is_presumed: true, ..WorkerLease::new(worker.incarnation, now) };
-            let heard = self.heard.entry(worker.id.clone()).or_insert(presumed);
-            heard.at = match is_planted(Bug::LostWithoutGrace) {
+            let lease = self.leases.entry(worker.id.clone()).or_insert(presumed);
+            lease.at = match is_planted(Bug::LostWithoutGrace) {
                 true => Ticks(now.0.saturating_sub(LOST_TICKS)),
-                false => Ticks(now.0.max(heard.at.0)),
+                false => Ticks(now.0.max(lease.at.0)),
             };
         }
     }
@@ -86,7 +93,7 @@ impl Liveness {
     pub(super) fn silent_workers(&self, now: Ticks) -> Vec<(WorkerId, Incarnation, u64)> {
         let mut bytes = 0;
         let mut silent = Vec::new();
-        for (id, lease) in &self.heard {
+        for (id, lease) in &self.leases {
             let ticks = now.0.saturating_sub(lease.at.0);
             if lease.is_presumed || ticks >= DOUBTED_TICKS {
                 bytes += id.as_str().len() + HANDOVER_ITEM_BYTES;
@@ -110,7 +117,7 @@ impl Liveness {
         for (id, incarnation, ms) in silent_ms {
             let is_silent =
                 |it: &&mut WorkerLease| it.is_presumed && it.incarnation == *incarnation;
-            if let Some(lease) = self.heard.get_mut(id).filter(is_silent) {
+            if let Some(lease) = self.leases.get_mut(id).filter(is_silent) {
                 lease.at = lease.at.min(Ticks(now.0.saturating_sub(ms / TICK_MS)));
             }
         }
@@ -124,16 +131,19 @@ impl Liveness {
         draining: bool,
         now: Ticks,
     ) {
-        match self.heard.get_mut(worker) {
-            Some(heard) if heard.incarnation == incarnation => {
-                heard.at = now;
-                (heard.spoke, heard.is_presumed) = (true, false);
-                heard.draining = draining;
+        match self.leases.get_mut(worker) {
+            Some(lease) if lease.incarnation == incarnation => {
+                lease.at = now;
+                (lease.has_contacted, lease.is_presumed) = (true, false);
+                lease.draining = draining;
             }
             Some(_) | None => {
-                let heard =
-                    WorkerLease { spoke: true, draining, ..WorkerLease::new(incarnation, now) };
-                self.heard.insert(worker.clone(), heard);
+                let lease = WorkerLease {
+                    has_contacted: true,
+                    draining,
+                    ..WorkerLease::new(incarnation, now)
+                };
+                self.leases.insert(worker.clone(), lease);
             }
         }
     }
@@ -141,18 +151,18 @@ impl Liveness {
     /// Suspends assignments to a worker until its next heartbeat, because a new incarnation is
     /// registering.
     pub fn distrust(&mut self, worker: &WorkerId) {
-        if let Some(heard) = self.heard.get_mut(worker) {
-            heard.spoke = false;
+        if let Some(lease) = self.leases.get_mut(worker) {
+            lease.has_contacted = false;
         }
     }
 
     #[must_use]
     pub fn takes_jobs(&self, worker: &WorkerId, incarnation: Incarnation, now: Ticks) -> bool {
-        self.heard.get(worker).is_some_and(|heard| {
-            heard.incarnation == incarnation
-                && heard.spoke
-                && !heard.draining
-                && now.0.saturating_sub(heard.at.0) < DOUBTED_TICKS
+        self.leases.get(worker).is_some_and(|lease| {
+            lease.incarnation == incarnation
+                && lease.has_contacted
+                && !lease.draining
+                && now.0.saturating_sub(lease.at.0) < DOUBTED_TICKS
         })
     }
 
@@ -166,11 +176,12 @@ impl Liveness {
         now: Ticks,
     ) -> bool {
         let is_due = |it: &WorkerLease| ON_SCHEDULE_TICKS.contains(&now.0.saturating_sub(it.at.0));
-        self.takes_jobs(worker, incarnation, now) && self.heard.get(worker).is_some_and(is_due)
+        self.takes_jobs(worker, incarnation, now) && self.leases.get(worker).is_some_and(is_due)
     }
 
-    /// Returns up to `max` workers whose leases have expired, and marks them as `judged`. Together,
-    /// the returned workers run at most `jobs_max` jobs. A single worker may exceed that limit.
+    /// Returns up to `max` workers whose leases have expired, and marks them as `is_loss_proposed`.
+    /// Together, the returned workers run at most `jobs_max` jobs. A single worker may exceed that
+    /// limit.
     pub fn lost(
         &mut self,
         machine: &Machine,
@@ -186,31 +197,31 @@ impl Liveness {
             if lost.len() == max {
                 break;
             }
-            let Some(heard) = self.heard.get_mut(&worker.id) else {
+            let Some(lease) = self.leases.get_mut(&worker.id) else {
                 unknown.push((worker.id.clone(), worker.incarnation));
                 continue;
             };
-            if heard.incarnation != worker.incarnation {
+            if lease.incarnation != worker.incarnation {
                 unknown.push((worker.id.clone(), worker.incarnation));
                 continue;
             }
             let waits = |since: Ticks, ticks: u64| now.0.saturating_sub(since.0) < ticks;
-            if !waits(heard.at, LOST_TICKS) && !heard.judged {
+            if !waits(lease.at, LOST_TICKS) && !lease.is_loss_proposed {
                 if !lost.is_empty() && jobs + worker.running.len() > jobs_max {
                     continue;
                 }
                 jobs += worker.running.len();
-                heard.judged = true;
+                lease.is_loss_proposed = true;
                 lost.push((worker.id.clone(), worker.incarnation));
             }
         }
         // These workers are registered but have not contacted this leader. Their leases start now.
         for (id, incarnation) in unknown {
-            self.heard.insert(id, WorkerLease::new(incarnation, now));
+            self.leases.insert(id, WorkerLease::new(incarnation, now));
         }
-        if self.heard.len() > live {
+        if self.leases.len() > live {
             // Drop the workers that are no longer live in the registry.
-            self.heard.retain(|id, _| {
+            self.leases.retain(|id, _| {
                 machine.worker(id).is_some_and(|worker| worker.state == WorkerState::Live)
             });
         }
@@ -223,25 +234,25 @@ impl Liveness {
         &self,
         machine: &Machine,
     ) -> impl Iterator<Item = (WorkerId, Incarnation, bool)> {
-        let differs = move |(id, heard): &(&WorkerId, &WorkerLease)| {
-            heard.spoke
-                && heard.draining != machine.is_worker_draining(id)
+        let differs = move |(id, lease): &(&WorkerId, &WorkerLease)| {
+            lease.has_contacted
+                && lease.draining != machine.is_worker_draining(id)
                 && machine.worker(id).is_some_and(|it| {
-                    it.state == WorkerState::Live && it.incarnation == heard.incarnation
+                    it.state == WorkerState::Live && it.incarnation == lease.incarnation
                 })
         };
-        self.heard
+        self.leases
             .iter()
             .filter(differs)
-            .map(|(id, heard)| (id.clone(), heard.incarnation, heard.draining))
+            .map(|(id, lease)| (id.clone(), lease.incarnation, lease.draining))
     }
 
     /// Unmarks workers after their `WorkerLost` proposal failed, so that the next check finds them
     /// again.
-    pub fn acquit(&mut self, judged: &[(WorkerId, Incarnation)]) {
-        for (worker, _) in judged {
-            if let Some(heard) = self.heard.get_mut(worker) {
-                heard.judged = false;
+    pub fn acquit(&mut self, is_loss_proposed: &[(WorkerId, Incarnation)]) {
+        for (worker, _) in is_loss_proposed {
+            if let Some(lease) = self.leases.get_mut(worker) {
+                lease.is_loss_proposed = false;
             }
         }
     }
@@ -249,7 +260,9 @@ impl Liveness {
     /// Returns whether the loss of this incarnation has been proposed.
     #[must_use]
     pub fn is_judged(&self, worker: &WorkerId, incarnation: Incarnation) -> bool {
-        self.heard.get(worker).is_some_and(|heard| heard.incarnation == incarnation && heard.judged)
+        self.leases
+            .get(worker)
+            .is_some_and(|lease| lease.incarnation == incarnation && lease.is_loss_proposed)
     }
 }
 
@@ -259,7 +272,7 @@ mod tests {
 
     fn presumed(worker: &WorkerId, elected_at: u64) -> Liveness {
         let lease = WorkerLease::new(Incarnation(7), Ticks(elected_at));
-        Liveness { heard: [(worker.clone(), WorkerLease { is_presumed: true, ..lease })].into() }
+        Liveness { leases: [(worker.clone(), WorkerLease { is_presumed: true, ..lease })].into() }
     }
 
     #[test]

@@ -15,10 +15,10 @@ const WAITING_TICKS: u64 = 1_000 / TICK_MS;
 
 /// An empty node logs a warning if it has waited this long for the log of an existing cluster. A
 /// new member normally receives the log immediately.
-const UNFED_TICKS: u64 = 3_000 / TICK_MS;
+const NO_LOG_WARNING_TICKS: u64 = 3_000 / TICK_MS;
 
 /// How often the node repeats that warning.
-const UNFED_AGAIN_TICKS: u64 = 30_000 / TICK_MS;
+const NO_LOG_REPEAT_TICKS: u64 = 30_000 / TICK_MS;
 
 /// What a peer reports about itself in the handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub(in crate::replica) struct DiscoveredPeers {
     met: BTreeMap<NodeId, Met>,
     /// The next time to print each of the two periodic log messages.
     waiting_at: Option<Ticks>,
-    unfed_at: Option<Ticks>,
+    no_log_warning_at: Option<Ticks>,
 }
 
 /// A periodic timer. The timer fires `first` ticks after the first call, and then every `again`
@@ -79,7 +79,7 @@ impl<W> Replica<W> {
             return;
         }
         if let Some(dir) = met.dir {
-            self.note_speaker(who, dir);
+            self.record_sender(who, dir);
         }
         // A peer with an older version does not report that it is healing, so the peer can appear
         // to have no cluster. Ignore such a report if the peer belonged to a cluster before and
@@ -100,10 +100,10 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn log_bootstrap_state(&mut self) {
         if self.raft.configuration().voters.is_empty() {
             if is_due(
-                &mut self.cluster.discovered.unfed_at,
+                &mut self.cluster.discovered.no_log_warning_at,
                 self.now,
-                UNFED_TICKS,
-                UNFED_AGAIN_TICKS,
+                NO_LOG_WARNING_TICKS,
+                NO_LOG_REPEAT_TICKS,
             ) && self.raft.leader().is_none()
             {
                 log::warn!(
@@ -118,14 +118,14 @@ impl<W> Replica<W> {
             return;
         };
         let now = self.now;
-        let DiscoveredPeers { met, waiting_at, unfed_at } = &mut self.cluster.discovered;
+        let DiscoveredPeers { met, waiting_at, no_log_warning_at } = &mut self.cluster.discovered;
         let members = founding.members.iter().filter_map(|id| Some((*id, met.get(id)?.clone())));
         // Mention the peer with the longest log.
         if let Some((id, met)) =
             members.max_by_key(|(_, met)| (met.knows_other_dir, met.last_index))
         {
-            if is_due(unfed_at, now, UNFED_TICKS, UNFED_AGAIN_TICKS) {
-                log::warn!("{}", self.unfed(id, &met));
+            if is_due(no_log_warning_at, now, NO_LOG_WARNING_TICKS, NO_LOG_REPEAT_TICKS) {
+                log::warn!("{}", self.no_log_warning(id, &met));
             }
         } else if founding.ticks_left > 0
             && !founding.unheard.is_empty()
@@ -146,7 +146,7 @@ impl<W> Replica<W> {
         )
     }
 
-    fn unfed(&self, id: NodeId, met: &Met) -> String {
+    fn no_log_warning(&self, id: NodeId, met: &Met) -> String {
         let (me, addr) = (self.config.raft.id, self.addr(id));
         let reach =
             met.last_index.map_or(String::new(), |last| format!(", with a log up to {last}"));

@@ -57,7 +57,7 @@ impl<W> Replica<W> {
         let peers = self.raft.status().peers;
         let (id, next) = decide(self.raft.configuration(), change, &|id| self.health(id, &peers))?;
         if let Some(refusal) = self.below_level(Level::MEMBERS) {
-            let rises = self.hasten_level(id, &peers);
+            let rises = self.raise_level_early(id, &peers);
             return Err(if rises { Refusal::unavailable(refusal.message) } else { refusal });
         }
         if next.voter(self.raft.id()).is_none() {
@@ -88,7 +88,7 @@ impl<W> Replica<W> {
     /// Raises the level by one if only the level blocks a change to member `id`. Returns whether a
     /// retry of the change may succeed. If member `id` is dead, the leader ignores all dead members
     /// when it checks support for the new level. A lost host will never be upgraded.
-    fn hasten_level(&mut self, id: NodeId, peers: &[PeerStatus]) -> bool {
+    fn raise_level_early(&mut self, id: NodeId, peers: &[PeerStatus]) -> bool {
         let health = |id| self.health(id, peers);
         let is_member = self.raft.configuration().member(id).is_some();
         let is_lost = is_member && matches!(health(id), Health::Gone | Health::Unsure);
@@ -108,9 +108,9 @@ impl<W> Replica<W> {
     fn health(&self, id: NodeId, peers: &[PeerStatus]) -> Health {
         let silence = self.raft.silence_of(id).unwrap_or_default();
         let is_behind = |peer: &PeerStatus| {
-            peer.is_healing || peer.state == PeerState::Snapshot || !self.keeps_up(id)
+            peer.is_healing || peer.state == PeerState::Snapshot || !self.is_keeping_up(id)
         };
-        if self.raft.is_responsive(id) && self.keeps_up(id) {
+        if self.raft.is_responsive(id) && self.is_keeping_up(id) {
             Health::Responsive
         } else if silence > self.config.raft.liveness_ticks {
             Health::Gone
@@ -136,14 +136,14 @@ impl<W> Replica<W> {
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
         let is_current = |id: &NodeId| {
             self.raft.is_responsive(*id)
-                && self.keeps_up(*id)
+                && self.is_keeping_up(*id)
                 && (*id == self.raft.id() || self.cluster.has_applied(*id, least))
         };
         voters.filter(is_current).collect()
     }
 
     /// On a leader, returns whether a member is alive and stores entries within 3 s.
-    pub(in crate::replica) fn keeps_up(&self, id: NodeId) -> bool {
+    pub(in crate::replica) fn is_keeping_up(&self, id: NodeId) -> bool {
         let ticks_max = self.config.raft.liveness_ticks;
         id == self.raft.id()
             || self.raft.silence_of(id).is_some_and(|ticks| ticks <= ticks_max)
@@ -191,9 +191,15 @@ impl<W> Replica<W> {
         let known = self.raft.configuration();
         let is_alone = known.members().count() == 1;
         known.members().find_map(|member| {
-            let NodeAddresses { said, reached } = self.cluster.addresses.get(&member.dir?)?;
-            let is_true = (is_alone || said == reached) && self.raft.is_responsive(member.id);
-            Some((member.id, said.as_ref().filter(|said| is_true && *said != member.addr)?.clone()))
+            let NodeAddresses { advertised, reached } = self.cluster.addresses.get(&member.dir?)?;
+            let is_true = (is_alone || advertised == reached) && self.raft.is_responsive(member.id);
+            Some((
+                member.id,
+                advertised
+                    .as_ref()
+                    .filter(|advertised| is_true && *advertised != member.addr)?
+                    .clone(),
+            ))
         })
     }
 

@@ -24,7 +24,7 @@ const CHECK_TICKS: u64 = 100 / TICK_MS;
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct LevelRise {
-    looked_at: Option<Ticks>,
+    checked_at: Option<Ticks>,
     /// When all nodes began to support the next level.
     steady_since: Option<Ticks>,
 }
@@ -115,11 +115,11 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn raise_level(&mut self) {
         let (now, level) = (self.now, self.raft.configuration().level);
         let Some(LeaderState { level_rise: rise, .. }) = &mut self.leader else { return };
-        let is_early = rise.looked_at.is_some_and(|at| now.0.saturating_sub(at.0) < CHECK_TICKS);
+        let is_early = rise.checked_at.is_some_and(|at| now.0.saturating_sub(at.0) < CHECK_TICKS);
         if is_early || level >= self.config.level_max {
             return;
         }
-        rise.looked_at = Some(now);
+        rise.checked_at = Some(now);
         if self.is_hold_forgotten() && self.propose_configuration(|it| it.is_held = true) {
             log::info!(
                 "another node reports that the feature level is on hold; restoring the hold"

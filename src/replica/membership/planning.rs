@@ -48,7 +48,7 @@ struct Places<'a> {
     health: &'a dyn Fn(NodeId) -> Health,
 }
 
-fn cannot(why: String) -> Refusal {
+fn rejection(why: String) -> Refusal {
     Refusal::new(Code::FailedPrecondition, why)
 }
 
@@ -60,7 +60,7 @@ impl Places<'_> {
         let place = again.or_else(|| known.member(new.id?));
         if new.replace && place.is_none() {
             let id = new.id.ok_or_else(|| Refusal::invalid("replacing a node requires its id"))?;
-            return Err(self.nobody(id, ". To add a node, leave out --replace"));
+            return Err(self.unknown_node(id, ". To add a node, leave out --replace"));
         }
         if let Some(member) = place {
             self.check_place(new, member)?;
@@ -81,14 +81,14 @@ impl Places<'_> {
             return Err(Refusal::invalid(format!("a node's id must be 1 to {PEER_NUMBER_MAX}")));
         }
         if new.level_max < self.known.level {
-            return Err(cannot(format!(
+            return Err(rejection(format!(
                 "this version of raftq supports up to level {}, but the cluster has level {}: use \
                  the same version as the other nodes",
                 new.level_max, self.known.level
             )));
         }
         match self.known.retired.iter().find(|retired| retired.dir == Some(new.dir)) {
-            Some(retired) => Err(cannot(format!(
+            Some(retired) => Err(rejection(format!(
                 "this data directory belonged to node {}, which has left the cluster permanently: \
                  use an empty directory",
                 retired.id
@@ -101,7 +101,7 @@ impl Places<'_> {
     fn check_place(&self, new: &Applicant, member: Member<'_>) -> Result<(), Refusal> {
         let Member { id, addr, .. } = member;
         if new.id.is_some_and(|wanted| wanted != id) {
-            return Err(cannot(format!(
+            return Err(rejection(format!(
                 "this data directory has joined as node {id}: use --id {id}"
             )));
         }
@@ -111,18 +111,18 @@ impl Places<'_> {
         // If an initial member was never reached, no directory is recorded for it, so there is
         // nothing to replace.
         if !new.replace && member.dir.is_some() {
-            return Err(cannot(format!(
+            return Err(rejection(format!(
                 "there is a node {id} already, at {addr}. If its data is lost, add --replace. To \
                  add a node, use another id or omit --id"
             )));
         }
         if new.observer && !member.is_observer {
-            return Err(cannot(format!("node {id} is not an observer: leave out --observer")));
+            return Err(rejection(format!("node {id} is not an observer: leave out --observer")));
         }
         match (self.health)(id) {
             Health::Gone => Ok(()),
-            Health::Unsure => Err(unsure(id)),
-            Health::Responsive | Health::Behind => Err(cannot(format!(
+            Health::Unsure => Err(uncertain_node(id)),
+            Health::Responsive | Health::Behind => Err(rejection(format!(
                 "node {id} is running, at {addr}, so it cannot be replaced. Check --id, or stop \
                  that node first"
             ))),
@@ -146,9 +146,9 @@ impl Places<'_> {
                 next.remove(id);
                 Ok(())
             }
-            Health::Unsure if !is_voter => Err(unsure(id)),
+            Health::Unsure if !is_voter => Err(uncertain_node(id)),
             Health::Gone | Health::Unsure | Health::Behind | Health::Responsive => {
-                Err(cannot(format!(
+                Err(rejection(format!(
                     "{addr} is the address of node {id}. To replace that node, use --id {id} \
                      --replace; otherwise use another address"
                 )))
@@ -163,7 +163,7 @@ impl Places<'_> {
     ) -> Result<(NodeId, Configuration), Refusal> {
         let id = new.id.unwrap_or_else(|| next.next_id());
         if next.was_removed(id) {
-            return Err(cannot(format!(
+            return Err(rejection(format!(
                 "node {id} was removed, and ids are never reused: use --id {}, or omit --id",
                 next.next_id()
             )));
@@ -177,7 +177,7 @@ impl Places<'_> {
             };
             let full =
                 format!("a cluster has at most {max} {what}: run `raftq cluster remove ID` first");
-            let gone = alike().find(gives_way).ok_or_else(|| cannot(full))?.id;
+            let gone = alike().find(gives_way).ok_or_else(|| rejection(full))?.id;
             next.remove(gone);
         }
         next.add(Learner { id, addr: new.addr.clone(), dir: new.dir, is_observer: new.observer });
@@ -188,7 +188,7 @@ impl Places<'_> {
         let mut next = self.known.clone();
         match self.known.member(id) {
             None if self.known.was_removed(id) => return Ok(next),
-            None => return Err(self.nobody(id, "")),
+            None => return Err(self.unknown_node(id, "")),
             Some(member) => {
                 next.remove(id);
                 if !member.is_voter {
@@ -197,7 +197,7 @@ impl Places<'_> {
             }
         }
         if next.voters.is_empty() {
-            return Err(cannot(format!(
+            return Err(rejection(format!(
                 "node {id} is the last voter: a cluster needs at least one"
             )));
         }
@@ -208,9 +208,9 @@ impl Places<'_> {
             return Ok(next);
         }
         if let Some(id) = with(Health::Unsure).next() {
-            return Err(unsure(id));
+            return Err(uncertain_node(id));
         }
-        Err(cannot(format!(
+        Err(rejection(format!(
             "without node {id} there would be no majority: {needed} of the nodes {} must be \
              available, but node {} is down or catching up. Bring that node back first, or remove \
              that node instead",
@@ -219,13 +219,13 @@ impl Places<'_> {
         )))
     }
 
-    fn nobody(&self, id: NodeId, advice: &str) -> Refusal {
+    fn unknown_node(&self, id: NodeId, advice: &str) -> Refusal {
         let members = NodeId::list(self.known.members().map(|member| member.id));
         Refusal::not_found(format!("there is no node {id}: the members are {members}{advice}"))
     }
 }
 
-fn unsure(id: NodeId) -> Refusal {
+fn uncertain_node(id: NodeId) -> Refusal {
     Refusal::unavailable(format!(
         "it is not clear yet whether node {id} is running; retry in a moment"
     ))

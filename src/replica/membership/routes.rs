@@ -43,7 +43,7 @@ impl Route {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct NodeAddresses {
     /// The address that the node advertises.
-    pub(super) said: Option<String>,
+    pub(super) advertised: Option<String>,
     /// The address at which the node was reached. This address is kept so that a mistyped address
     /// cannot replace a working address.
     pub(super) reached: Option<String>,
@@ -53,7 +53,7 @@ impl<W> Replica<W> {
     /// Sets this node's advertised address. The leader records this address if it differs from the
     /// address in the log.
     pub fn advertise(&mut self, addr: String) {
-        self.cluster.addresses.entry(self.config.dir).or_default().said = Some(addr);
+        self.cluster.addresses.entry(self.config.dir).or_default().advertised = Some(addr);
     }
 
     /// Records what a handshake revealed about the addresses of both nodes.
@@ -65,17 +65,17 @@ impl<W> Replica<W> {
             self.cluster.addresses.retain(|dir, _| *dir == own || is_member(*dir));
         }
         let other = self.cluster.addresses.entry(dir).or_default();
-        other.said = met.addr.clone().or(other.said.take());
+        other.advertised = met.addr.clone().or(other.advertised.take());
         other.reached = met.reached_at.clone().or(other.reached.take());
         let own = self.cluster.addresses.entry(self.config.dir).or_default();
-        if met.dialled == own.said {
+        if met.dialled == own.advertised {
             own.reached.clone_from(&met.dialled);
         }
         self.cluster.are_routes_stale |= met.addr.is_some();
     }
 
     /// Records the data directory of the process that is sending messages with this node id.
-    pub(in crate::replica) fn note_speaker(&mut self, id: NodeId, dir: DirId) {
+    pub(in crate::replica) fn record_sender(&mut self, id: NodeId, dir: DirId) {
         let former = self.cluster.peers.entry(id).or_default().dir.replace(dir);
         if former == Some(dir) {
             return;
@@ -118,8 +118,9 @@ impl<W> Replica<W> {
         };
         let dir = speaker.or_else(|| member?.dir);
         let recorded = member.map(|member| member.addr);
-        let addr =
-            dir.and_then(|dir| self.cluster.addresses.get(&dir)?.said.as_deref()).or(recorded)?;
+        let addr = dir
+            .and_then(|dir| self.cluster.addresses.get(&dir)?.advertised.as_deref())
+            .or(recorded)?;
         Some(Route {
             id,
             dir: dir.filter(|_| member.is_none_or(|member| member.dir.is_some())),

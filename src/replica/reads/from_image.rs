@@ -69,7 +69,7 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
         Request::CheckNeeds { queue, command, tags, slots, need } => {
             let work = if *command { Work::Commands } else { Work::Payloads(queue.clone()) };
             let class = Class { work, tags: tags.clone() };
-            Reply::NeedsChecked(machine.misfit(&class, &Size::new(*slots, need.clone())))
+            Reply::NeedsChecked(machine.explain_no_fit(&class, &Size::new(*slots, need.clone())))
         }
         Request::ListQueues(filter) => list_queues(machine, filter),
         Request::ListGroups { queues, limit } => {

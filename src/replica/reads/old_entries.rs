@@ -22,7 +22,7 @@ const LOG_LINES_BYTES_MAX: usize = 256 << 10;
 const PAST_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum concurrent disk reads for clients. More are rejected with `RESOURCE_EXHAUSTED`.
-const UNDER_WAY_MAX: usize = 16;
+const IN_FLIGHT_MAX: usize = 16;
 
 /// The first token for a client's read. Raft's own reads use lower tokens.
 const TOKENS_FROM: u64 = 1 << 63;
@@ -66,11 +66,11 @@ impl<W> Replica<W> {
             return self.refuse_past(index, waiter);
         };
         let image = Box::new(Image::from(machine.clone()));
-        self.lead_on(image, index, request, waiter);
+        self.replay_entries(image, index, request, waiter);
     }
 
     /// Responds if the image has reached `to`, and otherwise fetches the missing entries.
-    fn lead_on(&mut self, image: Box<Image>, to: Index, request: Request, waiter: W) {
+    fn replay_entries(&mut self, image: Box<Image>, to: Index, request: Request, waiter: W) {
         let from = image.index().next();
         if from > to {
             self.out.answers.push((waiter, Answer::Image { image, request }));
@@ -92,7 +92,7 @@ impl<W> Replica<W> {
         if let Some(entries) = self.raft.entries(from, to, bytes_max) {
             return self.fetched(wanted, entries);
         }
-        if self.reads.old_entries.wanted.len() >= UNDER_WAY_MAX {
+        if self.reads.old_entries.wanted.len() >= IN_FLIGHT_MAX {
             return self.refuse_busy(wanted);
         }
         let token = self.reads.old_entries.next;
@@ -120,8 +120,8 @@ impl<W> Replica<W> {
                 self.answer(waiter, Reply::Log(lines));
             }
             ReadPurpose::Past { mut image, to, request, waiter } => {
-                image.lead_on(entries);
-                self.lead_on(image, to, request, waiter);
+                image.replay_entries(entries);
+                self.replay_entries(image, to, request, waiter);
             }
         }
     }

@@ -132,7 +132,7 @@ impl Image {
         self.since.last().map_or(self.machine.applied_index(), |entry| entry.index)
     }
 
-    pub(super) fn lead_on(&mut self, entries: Vec<Entry>) {
+    pub(super) fn replay_entries(&mut self, entries: Vec<Entry>) {
         self.since.extend(entries);
     }
 

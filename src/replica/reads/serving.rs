@@ -20,7 +20,7 @@ use crate::wire::reads::Consistency;
 /// If a job's body exceeds this size, the job is served from an image outside the Raft thread. The
 /// reason is that a command's words must be copied. A job whose payload or output is on disk is
 /// also served from an image.
-const BODY_HERE_BYTES_MAX: usize = 16 << 10;
+const INLINE_BODY_BYTES_MAX: usize = 16 << 10;
 
 /// When this many rounds are open, a read for an unapplied index is rejected with
 /// `RESOURCE_EXHAUSTED`. The limit exists because every turn scans all rounds.
@@ -154,7 +154,7 @@ impl<W> Replica<W> {
             read @ (Request::GetJob { id } | Request::GetJobRecord { id }) => {
                 let wants_record = matches!(read, Request::GetJobRecord { .. });
                 let is_short = |job: &Arc<Job>| {
-                    job.body.len() <= BODY_HERE_BYTES_MAX
+                    job.body.len() <= INLINE_BODY_BYTES_MAX
                         && job.body.here().is_some()
                         && job.stored_output_len() == 0
                         && !(wants_record && job.has_checkpoints())

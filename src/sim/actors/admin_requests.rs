@@ -57,7 +57,7 @@ pub(super) fn is_decision(request: &Request) -> bool {
 }
 
 /// Undoes every possible change, so that all jobs can finish.
-pub(super) fn taken_back() -> impl Iterator<Item = Request> {
+pub(super) fn undo_requests() -> impl Iterator<Item = Request> {
     let changes = [QueueChange::Resume, QueueChange::Limit(None), QueueChange::Rate(None)];
     let queues = ["a", "b"].into_iter().flat_map(move |name| {
         changes.map(|change| Request::ChangeQueue { queue: queue(name), change })

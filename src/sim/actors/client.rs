@@ -31,10 +31,10 @@ const CALLS_MAX: usize = 4;
 pub const ROUND_JOBS_MAX: usize = 600;
 
 /// Maximum timeout of a call that gives up early.
-const IMPATIENCE_MS_MAX: u64 = 1500;
+const SHORT_TIMEOUT_MS_MAX: u64 = 1500;
 
 /// The normal call timeout.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client's workload parameters. Random values make some worlds busy, while other worlds focus on
 /// a few jobs.
@@ -197,7 +197,7 @@ impl Client {
             let began = recorder.moment(now);
             self.rules_changed = true;
             let request = self.bulk.replace(request, &mut self.rng);
-            return self.calling.begin((), request, now, PATIENCE, began);
+            return self.calling.begin((), request, now, CALL_TIMEOUT, began);
         }
         let draw = self.rng.u32(0..100);
         let is_new = draw < self.pace.new_percent && recorder.jobs().len() < ROUND_JOBS_MAX;
@@ -205,8 +205,8 @@ impl Client {
             if is_new { self.submit_new(now, recorder) } else { self.ask_about(recorder) };
         let Some(request) = request else { return };
         let timeout = match self.rng.u32(0..100) < self.pace.impatient_percent {
-            true => Duration::from_millis(self.rng.u64(20..IMPATIENCE_MS_MAX)),
-            false => PATIENCE,
+            true => Duration::from_millis(self.rng.u64(20..SHORT_TIMEOUT_MS_MAX)),
+            false => CALL_TIMEOUT,
         };
         // Any node may serve a read, and must not return stale data.
         let is_aimed = !request.is_change() && self.rng.bool();
@@ -217,9 +217,9 @@ impl Client {
 
     /// Undoes the client's changes, so that all jobs can finish.
     fn settle_rules(&mut self, now: u64, recorder: &mut Recorder) {
-        for request in admin_requests::taken_back() {
+        for request in admin_requests::undo_requests() {
             let began = recorder.moment(now);
-            self.calling.begin((), request, now, PATIENCE, began);
+            self.calling.begin((), request, now, CALL_TIMEOUT, began);
         }
         self.rules_changed = false;
     }
@@ -233,7 +233,7 @@ impl Client {
         let (first, second) = (draw()?, draw());
         let third = draw();
         // A job's prerequisites precede it in the same request.
-        let tied: Vec<NewJob> = companions(first.id)
+        let tied: Vec<NewJob> = prerequisite_ids(first.id)
             .filter(|id| {
                 recorder.add_job(*id, 0);
                 recorder.open(*id)
@@ -328,7 +328,7 @@ impl Client {
                 if done.result.is_ok()
                     && let Some(next) = self.bulk.next(&done.request)
                 {
-                    self.calling.begin((), next, now, PATIENCE, recorder.moment(now));
+                    self.calling.begin((), next, now, CALL_TIMEOUT, recorder.moment(now));
                 }
                 self.enforces_timeouts |= done.result.is_ok()
                     && matches!(*done.request, Request::RetryJobsIgnoringAfter { .. });
@@ -353,18 +353,18 @@ fn is_answered(request: &Request, error: &Error) -> bool {
 
 /// Records a finished call. Returns the counts of acknowledged submits and completed reads.
 pub fn write_down(client: u64, done: &Done<()>, now: u64, recorder: &mut Recorder) -> (u64, u64) {
-    Book { client, began: done.began, now, recorder }.settle(done)
+    OutcomeRecorder { client, began: done.began, now, recorder }.settle(done)
 }
 
 /// Records one call's outcome.
-struct Book<'a> {
+struct OutcomeRecorder<'a> {
     client: u64,
     began: u64,
     now: u64,
     recorder: &'a mut Recorder,
 }
 
-impl Book<'_> {
+impl OutcomeRecorder<'_> {
     /// Records a known outcome.
     fn known(&mut self, job: JobId, op: Op) {
         self.recorder.close(job);
@@ -434,16 +434,16 @@ impl Book<'_> {
                 }
                 (0, 0)
             }
-            (Request::GetJob { id }, Ok(Reply::Job(job))) => self.saw(*id, Some(job)),
+            (Request::GetJob { id }, Ok(Reply::Job(job))) => self.record_read(*id, Some(job)),
             (Request::GetJob { id }, Err(error)) => match fault(error) {
-                Fault::Refused(Code::NotFound) => self.saw(*id, None),
+                Fault::Refused(Code::NotFound) => self.record_read(*id, None),
                 Fault::Refused(_) | Fault::Unknown => self.nothing(&[*id]),
             },
             (Request::WaitJobs { ids, .. }, Ok(Reply::Waited(results))) => {
                 for (id, result) in ids.iter().zip(results) {
                     match result {
-                        Ok(job) => self.saw(*id, Some(job)),
-                        Err(no) if no.code == Code::NotFound => self.saw(*id, None),
+                        Ok(job) => self.record_read(*id, Some(job)),
+                        Err(no) if no.code == Code::NotFound => self.record_read(*id, None),
                         Err(_) => self.nothing(&[*id]),
                     };
                 }
@@ -489,8 +489,8 @@ impl Book<'_> {
                 self.known(id, op(Some(Cancelled::NotFound)))
             }
             Ok(Err(no)) if no.code == Code::FailedPrecondition => {
-                let said = |status: &Status| no.message.contains(status.as_str());
-                let status = Status::ALL.into_iter().find(said);
+                let is_mentioned = |status: &Status| no.message.contains(status.as_str());
+                let status = Status::ALL.into_iter().find(is_mentioned);
                 self.known(id, op(Some(Cancelled::Ended(status))));
             }
             Err(Fault::Refused(_)) => self.recorder.close(id),
@@ -498,7 +498,7 @@ impl Book<'_> {
         }
     }
 
-    fn saw(&mut self, id: JobId, job: Option<&JobView>) -> (u64, u64) {
+    fn record_read(&mut self, id: JobId, job: Option<&JobView>) -> (u64, u64) {
         self.known(id, Op::Look { seen: job.map(seen) });
         (0, 1)
     }
@@ -507,7 +507,7 @@ impl Book<'_> {
     fn listed(&mut self, filter: &Filter, jobs: &[JobView], more: bool) -> (u64, u64) {
         for job in jobs {
             if self.recorder.content(job.id).is_some() {
-                self.saw(job.id, Some(job));
+                self.record_read(job.id, Some(job));
             }
         }
         let last = jobs.last().map(|job| job.id).filter(|_| more);
@@ -522,7 +522,7 @@ impl Book<'_> {
             .copied()
             .collect();
         for id in missing {
-            self.saw(id, None);
+            self.record_read(id, None);
         }
         (0, 1)
     }
@@ -601,17 +601,17 @@ fn scheduling_options_of(id: JobId) -> Options {
         9 => Options { tags: tagged(), ..none },
         10 | 11 => Options { unique: key(id), ..none },
         12 => Options { unique: key(id), unique_for_ms: Some(900), retries: 1, ..none },
-        13 => Options { after: JobIds::new([kin(id, BASE)]), ..none },
+        13 => Options { after: JobIds::new([related_id(id, BASE)]), ..none },
         14 => {
             let after_failed = Some(AfterFailed::Run);
-            Options { after: JobIds::new([kin(id, BASE)]), after_failed, ..none }
+            Options { after: JobIds::new([related_id(id, BASE)]), after_failed, ..none }
         }
         // The batch may never be closed, so it needs a ttl in order to finish.
         15 => Options { hold: true, ttl_ms: Some(BATCH_TTL_MS), ..none },
-        16 => Options { batch: Some(kin(id, CALLBACK)), ..none },
+        16 => Options { batch: Some(related_id(id, CALLBACK)), ..none },
         17 => {
-            let after = JobIds::new([kin(id, MEMBER)]);
-            Options { batch: Some(kin(id, CALLBACK)), after, retries: 1, ..none }
+            let after = JobIds::new([related_id(id, MEMBER)]);
+            Options { batch: Some(related_id(id, CALLBACK)), after, retries: 1, ..none }
         }
         18 => Options { interruptions: Some(u32::from(draw) % 3), ..none },
         _ => none,
@@ -628,7 +628,7 @@ const BATCH_TTL_MS: u64 = 5000;
 
 /// Returns `id` with its last random byte replaced. The ids of related jobs can therefore be
 /// derived from each other.
-fn kin(id: JobId, draw: u8) -> JobId {
+fn related_id(id: JobId, draw: u8) -> JobId {
     let mut bytes = id.0;
     let [.., own, _, _] = &mut bytes;
     *own = draw;
@@ -636,7 +636,7 @@ fn kin(id: JobId, draw: u8) -> JobId {
 }
 
 /// Returns the jobs that a job depends on, in the order in which they must be submitted.
-fn companions(id: JobId) -> impl Iterator<Item = JobId> {
+fn prerequisite_ids(id: JobId) -> impl Iterator<Item = JobId> {
     let [.., draw, _, _] = id.0;
     let kins: &[u8] = match draw % 20 {
         13 | 14 => &[BASE],
@@ -644,7 +644,7 @@ fn companions(id: JobId) -> impl Iterator<Item = JobId> {
         17 => &[CALLBACK, MEMBER],
         _ => &[],
     };
-    kins.iter().filter(move |kin| **kin != draw).map(move |draw| kin(id, *draw))
+    kins.iter().filter(move |kin| **kin != draw).map(move |draw| related_id(id, *draw))
 }
 
 /// Returns the callback of a job's batch. For a callback job, returns the job's own id.
@@ -652,7 +652,7 @@ fn callback_of(id: JobId) -> Option<JobId> {
     let [.., draw, _, _] = id.0;
     match draw % 20 {
         15 => Some(id),
-        16 | 17 => Some(kin(id, CALLBACK)),
+        16 | 17 => Some(related_id(id, CALLBACK)),
         _ => None,
     }
 }

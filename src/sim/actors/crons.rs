@@ -110,34 +110,34 @@ impl CronWatch {
         now: Millis,
     ) -> Result<(), Violation> {
         let slot = fire.slot_ms;
-        let told = |what: &str| Err(format!("cron {}: slot {slot} {what}, at {now}", fire.name));
+        let fail = |what: &str| Err(format!("cron {}: slot {slot} {what}, at {now}", fire.name));
         let is_late = now.since(slot) >= ON_TIME_MS;
         match fired {
             Fired::Stale => return Ok(()),
-            Fired::Skipped if !is_late => return told("was on time and is left out"),
+            Fired::Skipped if !is_late => return fail("was on time and is left out"),
             Fired::Submitted(_) | Fired::Refused | Fired::Skipped => {}
         }
         let former = self.newest.insert((fire.name.clone(), fire.created), slot);
         if former.is_some_and(|former| former >= slot) {
-            return told("was fired before, or one after it");
+            return fail("was fired before, or one after it");
         }
         if slot > now {
-            return told("has not come yet");
+            return fail("has not come yet");
         }
         let next = fire.next_ms.unwrap_or_default();
         if next < Millis(slot.0 + PERIOD_MS) || !next.since(slot).is_multiple_of(PERIOD_MS) {
-            return told(&format!("is followed by {next}"));
+            return fail(&format!("is followed by {next}"));
         }
         // A slot may be skipped only if it is overdue. Checking the latest skipped slot is enough.
         let left_out = Millis(next.0 - PERIOD_MS);
         if left_out > slot && now.since(left_out) < ON_TIME_MS {
-            return told(&format!("has {left_out} left out after it, which was on time"));
+            return fail(&format!("has {left_out} left out after it, which was on time"));
         }
         if let Fired::Submitted(job) = fired {
             self.fired += 1;
             let is_own = job.0.first_chunk::<6>() == JobId::new(slot, 0).0.first_chunk::<6>();
             if !is_own || cron.is_none_or(|cron| cron.next_ms != Some(slot)) {
-                return told(&format!("became job {job}, and was not waited for"));
+                return fail(&format!("became job {job}, and was not waited for"));
             }
         }
         Ok(())
@@ -149,7 +149,7 @@ impl CronWatch {
 pub struct CronPatience {
     /// The time at which the last hung disk responds. Before that time, a majority may be unable to
     /// sync.
-    well_at: u64,
+    responsive_at: u64,
     leader: Option<(NodeId, Term)>,
     /// When that leader was first seen.
     led_since: u64,
@@ -159,8 +159,8 @@ pub struct CronPatience {
 
 impl CronPatience {
     #[must_use]
-    pub fn new(well_at: u64) -> Self {
-        Self { well_at, ..Self::default() }
+    pub fn new(responsive_at: u64) -> Self {
+        Self { responsive_at, ..Self::default() }
     }
 
     /// Fails if one of the leader's crons has waited too long. A new leader restarts the deadline.
@@ -179,7 +179,7 @@ impl CronPatience {
             let key = (cron.new.name.clone(), cron.created);
             let known = before.get(&key).filter(|(slot, _)| *slot == next);
             let since = known.map_or(now, |(_, since)| *since);
-            let waited = now.saturating_sub(since.max(self.led_since).max(self.well_at));
+            let waited = now.saturating_sub(since.max(self.led_since).max(self.responsive_at));
             if leader.is_some() && waited > FIRES_MS_MAX {
                 return Err(format!(
                     "cron {} waits for slot {next} for {waited} ms, in a world that is well",

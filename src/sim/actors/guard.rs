@@ -21,7 +21,7 @@ use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT};
 const LINGERS_ONE_IN: u32 = 4;
 
 /// One in this many commands ignores `SIGTERM`.
-const DEAF_ONE_IN: u32 = 3;
+const IGNORES_SIGTERM_ONE_IN: u32 = 3;
 
 /// Maximum cleanup time of a command that obeys `SIGTERM`.
 const CLEANUP_MS_MAX: u64 = 300;
@@ -32,7 +32,7 @@ const UNFIT_ONE_IN: u32 = 500;
 #[derive(Debug)]
 pub(in crate::sim) struct Guard {
     rng: Rng,
-    pub(super) habits: JobBehaviour,
+    pub(super) behaviour: JobBehaviour,
     /// Orders that the guard has not read yet.
     pub(super) orders: VecDeque<Message>,
     /// Events that the worker has not read yet.
@@ -118,7 +118,7 @@ impl Command {
 
     /// Sends `SIGTERM` now, and `SIGKILL` after the grace period.
     fn terminate(&mut self, grace_ms: u64, now: u64, rng: &mut Rng) {
-        if rng.u32(0..DEAF_ONE_IN) > 0 {
+        if rng.u32(0..IGNORES_SIGTERM_ONE_IN) > 0 {
             self.cut(now + rng.u64(0..CLEANUP_MS_MAX), 15);
         }
         self.cut(now + grace_ms, 9);
@@ -126,10 +126,10 @@ impl Command {
 }
 
 impl Guard {
-    pub(in crate::sim) fn new(habits: JobBehaviour, rng: Rng) -> Self {
+    pub(in crate::sim) fn new(behaviour: JobBehaviour, rng: Rng) -> Self {
         Self {
             rng,
-            habits,
+            behaviour,
             orders: VecDeque::new(),
             events: Vec::new(),
             commands: BTreeMap::new(),
@@ -179,7 +179,7 @@ impl Guard {
         self.expire_long_leases(now);
         while let Some(message) = self.orders.pop_front() {
             match message {
-                Message::Order(order) => self.obey(order, now),
+                Message::Order(order) => self.execute(order, now),
                 Message::Prolong(Prolong { fence, lease_ms }) => {
                     if let Some(command) = self.commands.get_mut(&fence) {
                         command.lease_ms = command.lease_ms.max(Some(lease_ms));
@@ -212,7 +212,7 @@ impl Guard {
         all.filter(|at| *at > now).min().unwrap_or(u64::MAX)
     }
 
-    fn obey(&mut self, order: Order, now: u64) {
+    fn execute(&mut self, order: Order, now: u64) {
         match order {
             Order::Start(start) => self.start(&start, now),
             Order::Kill { fence, grace } => {
@@ -243,7 +243,7 @@ impl Guard {
         }
         let others = self.commands.values().map(|it| it.ends.saturating_sub(now));
         let script = Script::parse(&start.argv).unwrap_or_else(|| Script {
-            runs_ms: self.habits.takes(start.lease_ms.is_some(), others, &mut self.rng),
+            runs_ms: self.behaviour.takes(start.lease_ms.is_some(), others, &mut self.rng),
             // One job in 256 kills its guard on every attempt.
             kills_guard: crc32fast::hash(&job.0).is_multiple_of(256),
         });
@@ -255,7 +255,7 @@ impl Guard {
             ends,
             times_out: timeout_ms.map(|timeout| now + timeout),
             is_poison: script.kills_guard,
-            verdict: enlarged(self.habits.verdict(fence, &mut self.rng), start),
+            verdict: enlarged(self.behaviour.verdict(fence, &mut self.rng), start),
             is_taken: false,
             lease_ms: start.lease_ms,
             has_expired: false,

@@ -19,7 +19,7 @@ use crate::wire::message::{Reply, Request};
 const SUBMIT_TIME: Duration = Duration::from_secs(1);
 
 /// Timeout of the read at the old leader, which may be paused.
-const LOOK_TIME: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum concurrent calls.
 const CALLS_MAX: usize = 4;
@@ -131,7 +131,7 @@ impl Newcomer {
             if former.is_some() && recorder.open(job.id) {
                 let began = recorder.moment(now);
                 let request = Request::GetJob { id: job.id };
-                self.calling.begin_at((), request, former, now, LOOK_TIME, began);
+                self.calling.begin_at((), request, former, now, LOOKUP_TIMEOUT, began);
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::types::{Index, Millis, NodeId, QueueName};
 use crate::wire::message::{Code, Reply, Request, Watch, Watched};
 
 /// Timeout of one request.
-const PATIENCE: Duration = Duration::from_secs(6);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Maximum recent entries kept.
 const REMEMBERED_MAX: usize = 8192;
@@ -112,10 +112,10 @@ impl Watcher {
         now: u64,
         more: bool,
         up: Up<'_>,
-        told: &Told,
+        history: &Told,
         sendings: &mut Vec<Sending>,
     ) -> Result<(), Violation> {
-        self.settle(told)?;
+        self.settle(history)?;
         if more && now >= self.next_at && self.calling.is_empty() {
             self.next_at = now + self.rng.u64(1..200);
             let request = if self.rng.u32(0..4) == 0 {
@@ -125,16 +125,16 @@ impl Watcher {
                 Request::Watch(Watch { wait_ms, ..self.watch.clone() })
             };
             let node = NodeId(self.rng.u64(1..=self.nodes));
-            self.calling.begin_at((), request, Some(node), now, PATIENCE, 0);
+            self.calling.begin_at((), request, Some(node), now, REQUEST_TIMEOUT, 0);
         }
         self.calling.step(now, up, sendings);
-        self.settle(told)
+        self.settle(history)
     }
 
-    fn settle(&mut self, told: &Told) -> Result<(), Violation> {
+    fn settle(&mut self, history: &Told) -> Result<(), Violation> {
         for done in self.calling.take_done() {
             match done.result {
-                Ok(Reply::Watched(watched)) => self.take(&watched, told)?,
+                Ok(Reply::Watched(watched)) => self.take(&watched, history)?,
                 Ok(Reply::ReadAt { index, reply }) => {
                     self.rereads.take(&done.request, index, *reply)?;
                 }
@@ -156,13 +156,13 @@ impl Watcher {
     }
 
     /// Checks a response against the actual events.
-    fn take(&mut self, watched: &Watched, told: &Told) -> Result<(), Violation> {
+    fn take(&mut self, watched: &Watched, history: &Told) -> Result<(), Violation> {
         let Watched { events, next } = watched;
         if let Some(after) = self.watch.after {
             if *next < after {
                 return Err(format!("a watch went back from {after} to {next}"));
             }
-            if let Some(expected) = told.between(&self.watch, after, *next)
+            if let Some(expected) = history.between(&self.watch, after, *next)
                 && expected != *events
             {
                 return Err(format!(
@@ -219,33 +219,33 @@ mod tests {
         Position { index: Index(index), n }
     }
 
-    fn told() -> Told {
-        let mut told = Told::default();
-        told.push(Index(5), Millis(1), vec![Change::new(What::Due), Change::new(What::Failed)]);
-        told.push(Index(7), Millis(2), vec![Change::new(What::Completed)]);
-        told
+    fn history() -> Told {
+        let mut history = Told::default();
+        history.push(Index(5), Millis(1), vec![Change::new(What::Due), Change::new(What::Failed)]);
+        history.push(Index(7), Millis(2), vec![Change::new(What::Completed)]);
+        history
     }
 
     fn event(position: Position, now_ms: u64, what: What) -> Event {
         Event { position, now_ms: Millis(now_ms), change: Change::new(what) }
     }
 
-    fn hears(events: Vec<Event>, next: Position) -> Result<(), Violation> {
+    fn check_events(events: Vec<Event>, next: Position) -> Result<(), Violation> {
         let mut watcher = Watcher::new(1, 3);
         watcher.watch = Watch { after: Some(at(5, 1)), ..Watch::default() };
-        watcher.take(&Watched { events, next }, &told())
+        watcher.take(&Watched { events, next }, &history())
     }
 
     #[test]
     fn gap_repetition_and_difference_are_found() {
         let whole = || vec![event(at(5, 2), 1, What::Failed), event(at(7, 1), 2, What::Completed)];
-        assert_eq!(hears(whole(), at(8, 0)), Ok(()));
-        assert_eq!(hears(Vec::new(), at(5, 1)), Ok(()));
-        assert!(hears(whole().split_off(1), at(8, 0)).is_err(), "a gap");
-        assert!(hears([whole(), whole()].concat(), at(8, 0)).is_err(), "a repetition");
-        assert!(hears(Vec::new(), at(8, 0)).is_err(), "passed over");
+        assert_eq!(check_events(whole(), at(8, 0)), Ok(()));
+        assert_eq!(check_events(Vec::new(), at(5, 1)), Ok(()));
+        assert!(check_events(whole().split_off(1), at(8, 0)).is_err(), "a gap");
+        assert!(check_events([whole(), whole()].concat(), at(8, 0)).is_err(), "a repetition");
+        assert!(check_events(Vec::new(), at(8, 0)).is_err(), "passed over");
         let other = event(at(7, 1), 2, What::Failed);
-        assert!(hears(vec![whole().remove(0), other], at(8, 0)).is_err(), "a difference");
-        assert!(hears(Vec::new(), at(5, 0)).unwrap_err().contains("went back"));
+        assert!(check_events(vec![whole().remove(0), other], at(8, 0)).is_err(), "a difference");
+        assert!(check_events(Vec::new(), at(5, 0)).unwrap_err().contains("went back"));
     }
 }

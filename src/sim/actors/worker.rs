@@ -50,7 +50,7 @@ const CLOCK_SET_BACK_MS_MAX: u64 = 600_000;
 const LEAVES_ONE_IN: u32 = 20_000;
 
 /// A busy worker reports progress on one in this many steps.
-const SAYS_ONE_IN: u32 = 30;
+const PROGRESS_ONE_IN: u32 = 30;
 
 /// One in this many workers does not support long leases, like those of earlier releases.
 const RELEASED_ONE_IN: u32 = 5;
@@ -78,7 +78,7 @@ enum Purpose {
 
 /// The node that a worker is built into.
 #[derive(Debug, Default)]
-struct Home {
+struct HostNode {
     node: NodeId,
     is_ready: bool,
     /// The term of the last leader announcement that the worker received.
@@ -96,7 +96,7 @@ struct Home {
 pub struct Worker {
     number: u64,
     rng: Rng,
-    habits: JobBehaviour,
+    behaviour: JobBehaviour,
     profile: Profile,
     /// `None` while the worker is dead.
     process: Option<Process>,
@@ -120,7 +120,7 @@ pub struct Worker {
     start: Option<Incarnation>,
     leaves: bool,
     reports: u64,
-    home: Option<Home>,
+    home: Option<HostNode>,
     clock: WorkerClock,
     leases: WorkerLeases,
     steps: StepRunner,
@@ -160,7 +160,7 @@ impl Worker {
         };
         Self {
             number,
-            habits: JobBehaviour::draw(&mut rng),
+            behaviour: JobBehaviour::draw(&mut rng),
             calling: Calling::new(nodes, rng.u64(..)),
             clock: WorkerClock::draw(&mut rng),
             rng,
@@ -189,7 +189,7 @@ impl Worker {
     #[must_use]
     pub fn built_into(mut self, node: NodeId) -> Self {
         self.profile.source = Source::Replica;
-        self.home = Some(Home { node, ..Home::default() });
+        self.home = Some(HostNode { node, ..HostNode::default() });
         self
     }
 
@@ -272,7 +272,7 @@ impl Worker {
     }
 
     pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
-        self.habits.allows_long_attempts = are_allowed;
+        self.behaviour.allows_long_attempts = are_allowed;
         if let Some(process) = &mut self.process {
             process.allow_long_attempts(are_allowed);
         }
@@ -289,7 +289,7 @@ impl Worker {
 
     pub fn die_with_node(&mut self, now: u64, recorder: &mut Recorder, holders: &mut Holders) {
         self.die(now, u64::MAX, recorder, holders);
-        self.home = self.home().map(|node| Home { node, ..Home::default() });
+        self.home = self.home().map(|node| HostNode { node, ..HostNode::default() });
     }
 
     /// Pauses the worker without notifying it.
@@ -412,7 +412,7 @@ impl Worker {
     /// Records which attempts may be lost before the worker's next step.
     fn expose_attempts(&mut self, now: u64) {
         let local = self.clock.local(now);
-        let has_trouble = self.process.as_mut().is_some_and(|it| it.take_guard_trouble(local));
+        let has_trouble = self.process.as_mut().is_some_and(|it| it.take_guard_failure(local));
         let until = match has_trouble || self.leaves {
             true => u64::MAX,
             false => self.clock.local(now.max(self.asleep_until)),
@@ -465,7 +465,7 @@ impl Worker {
             let local = self.clock.local(now);
             let (profile, legacy) = (self.profile.clone(), std::mem::take(&mut self.legacy));
             self.process =
-                Some(Process::new(profile, first, self.habits, legacy, local, self.rng.fork()));
+                Some(Process::new(profile, first, self.behaviour, legacy, local, self.rng.fork()));
         }
         for (corr, reply) in std::mem::take(&mut self.waiting) {
             self.calling.answered(corr, reply, now);
@@ -479,13 +479,13 @@ impl Worker {
                 Notice::End { .. } | Notice::Leader => &[],
             };
             self.write_assignments(assignments, recorder.moment(now), now, recorder);
-            self.tell(Input::Notice(notice));
+            self.deliver(Input::Notice(notice));
         }
         if let Some((_, worker)) = self.replaced.take_if(|(at, _)| *at <= now) {
             let (request, began) = (Request::ForgetWorker { worker }, recorder.moment(now));
             self.calling.begin(Purpose::Forget, request, now, Duration::from_secs(6), began);
         }
-        self.speak_late(now, recorder);
+        self.send_late_reports(now, recorder);
         self.report_progress(now, recorder);
         for (fence, request) in self.steps.take_due(now) {
             let (purpose, began) = (Purpose::Checkpoint(fence), recorder.moment(now));
@@ -497,7 +497,7 @@ impl Worker {
         Ok(())
     }
 
-    fn tell(&mut self, input: Input) {
+    fn deliver(&mut self, input: Input) {
         if let Some(process) = &mut self.process {
             process.inputs.push(input);
             self.due = 0;
@@ -507,13 +507,13 @@ impl Worker {
     fn leave(&mut self) {
         self.leaves = true;
         let grace = Duration::from_millis(self.rng.u64(0..GRACE_MS_MAX));
-        self.tell(Input::Stop(grace));
+        self.deliver(Input::Stop(grace));
     }
 
     /// Makes a call as a real worker's runtime does.
     fn call(&mut self, (ask, request, timeout): Call, now: u64, recorder: &mut Recorder) {
         if self.home.as_ref().is_some_and(|home| !home.is_ready) && needs_ready(&request) {
-            return self.tell(Input::Answer(ask, Err(not_ready(&request))));
+            return self.deliver(Input::Answer(ask, Err(not_ready(&request))));
         }
         if let Ask::Register { incarnation, .. } = ask {
             self.start = Some(incarnation);
@@ -537,8 +537,8 @@ impl Worker {
             }
             if still.is_none() {
                 self.leases.stopped(fence);
-                self.come_late(job, fence, now);
-                if self.rng.u32(0..1000) < self.habits.leave_permille {
+                self.schedule_late_report(job, fence, now);
+                if self.rng.u32(0..1000) < self.behaviour.leave_permille {
                     self.leave();
                 }
             }
@@ -548,8 +548,8 @@ impl Worker {
     }
 
     /// Occasionally schedules a late duplicate report, sometimes with a wrong fence.
-    fn come_late(&mut self, job: JobId, fence: Fence, now: u64) {
-        if self.late.len() >= LATE_MAX || self.rng.u32(0..100) >= self.habits.late_percent {
+    fn schedule_late_report(&mut self, job: JobId, fence: Fence, now: u64) {
+        if self.late.len() >= LATE_MAX || self.rng.u32(0..100) >= self.behaviour.late_percent {
             return;
         }
         let fence = match self.rng.u32(0..6) {
@@ -557,12 +557,12 @@ impl Worker {
             1 => Fence(fence.0 + 1),
             _ => fence,
         };
-        let verdict = self.habits.verdict(fence, &mut self.rng);
+        let verdict = self.behaviour.verdict(fence, &mut self.rng);
         let at = now + self.rng.u64(0..5000);
         self.late.push((at, StatusUpdate { job, fence, verdict }));
     }
 
-    fn speak_late(&mut self, now: u64, recorder: &mut Recorder) {
+    fn send_late_reports(&mut self, now: u64, recorder: &mut Recorder) {
         let due = |(at, _): &mut (u64, StatusUpdate)| *at <= now;
         let due: Vec<_> = self.late.extract_if(.., due).collect();
         for (_, update) in due {
@@ -576,7 +576,7 @@ impl Worker {
 
     /// Reports progress for a random handler, which may be stale. The response is ignored.
     fn report_progress(&mut self, now: u64, recorder: &mut Recorder) {
-        if self.running.is_empty() || self.rng.u32(0..SAYS_ONE_IN) > 0 {
+        if self.running.is_empty() || self.rng.u32(0..PROGRESS_ONE_IN) > 0 {
             return;
         }
         let at = self.rng.usize(0..self.running.len());
@@ -604,7 +604,7 @@ impl Worker {
                 if let Ok(reply) = &done.result {
                     self.follow_leases(ask, &done.request, reply, now);
                 }
-                self.tell(Input::Answer(ask, done.result));
+                self.deliver(Input::Answer(ask, done.result));
             }
         }
         Ok(())
@@ -621,7 +621,9 @@ impl Worker {
                 self.leases.acknowledged(sent.0);
             }
             if let Reply::LeasesRenewed { leases, .. } = reply {
-                leases.iter().for_each(|lease| self.leases.told(lease.fence, lease.lease_ms));
+                leases
+                    .iter()
+                    .for_each(|lease| self.leases.record_lease(lease.fence, lease.lease_ms));
             }
         }
         if let Reply::Updated(results) = reply {
@@ -684,7 +686,7 @@ impl Worker {
         recorder: &mut Recorder,
     ) {
         for assignment @ Assignment { id, attempt, fence, .. } in assignments {
-            self.leases.told(*fence, assignment.details().lease_ms.unwrap_or_default());
+            self.leases.record_lease(*fence, assignment.details().lease_ms.unwrap_or_default());
             self.steps.assigned(assignment);
             let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
             recorder.write(self.client(), *id, began, Some(now), op);

@@ -39,7 +39,7 @@ pub(in crate::sim) struct Legacy {
 #[derive(Debug)]
 pub(in crate::sim) struct Process {
     rng: Rng,
-    habits: JobBehaviour,
+    behaviour: JobBehaviour,
     form: Form,
     /// Abandoned handlers that have not stopped, each with its job and the time at which it stops.
     lingering: BTreeMap<Fence, (JobId, u64)>,
@@ -62,7 +62,7 @@ struct Commands {
     /// Commands that ran while the worker and the guard were both paused. Neither could stop these
     /// commands in time.
     unattended: BTreeSet<Fence>,
-    /// Set if a guard has exited since the last [`Process::take_guard_trouble`].
+    /// Set if a guard has exited since the last [`Process::take_guard_failure`].
     has_lost_guard: bool,
     legacy: Legacy,
 }
@@ -71,7 +71,7 @@ impl Process {
     pub(in crate::sim) fn new(
         profile: Profile,
         first: Incarnation,
-        habits: JobBehaviour,
+        behaviour: JobBehaviour,
         legacy: Legacy,
         now: u64,
         mut rng: Rng,
@@ -86,20 +86,20 @@ impl Process {
                 let left = legacy.kept.clone();
                 Form::Commands(Box::new(Commands {
                     supervisor: Supervisor::new(profile, exec, first, left, seed, Moment(now)),
-                    guard: Some(Guard::new(habits, rng.fork())),
+                    guard: Some(Guard::new(behaviour, rng.fork())),
                     unattended: BTreeSet::new(),
                     has_lost_guard: false,
                     legacy,
                 }))
             }
         };
-        Self { rng, habits, form, lingering: BTreeMap::new(), inputs: Vec::new() }
+        Self { rng, behaviour, form, lingering: BTreeMap::new(), inputs: Vec::new() }
     }
 
     pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
-        self.habits.allows_long_attempts = are_allowed;
+        self.behaviour.allows_long_attempts = are_allowed;
         if let Some(guard) = self.guard() {
-            guard.habits.allows_long_attempts = are_allowed;
+            guard.behaviour.allows_long_attempts = are_allowed;
         }
     }
 
@@ -111,7 +111,7 @@ impl Process {
     }
 
     /// Returns whether the guard is frozen or dead, or has exited since the last call.
-    pub(super) fn take_guard_trouble(&mut self, now: u64) -> bool {
+    pub(super) fn take_guard_failure(&mut self, now: u64) -> bool {
         let Form::Commands(commands) = &mut self.form else { return false };
         std::mem::take(&mut commands.has_lost_guard)
             || commands.guard.as_ref().is_none_or(|it| it.is_dead || now < it.frozen_until)
@@ -119,9 +119,9 @@ impl Process {
 
     /// Processes its inputs and timers.
     pub(in crate::sim) fn step(&mut self, now: u64) -> Result<Vec<Call>, Violation> {
-        let Self { rng, habits, form, lingering, inputs } = self;
+        let Self { rng, behaviour, form, lingering, inputs } = self;
         let (protocol, handlers) = match form {
-            Form::Commands(commands) => return commands.step(inputs, *habits, rng, now),
+            Form::Commands(commands) => return commands.step(inputs, *behaviour, rng, now),
             Form::Handlers(protocol, handlers) => (protocol, handlers),
         };
         for input in inputs.drain(..) {
@@ -133,13 +133,13 @@ impl Process {
                         .filter(|job| hangs(job.id))
                         .for_each(|job| job.timeout_ms = None);
                 }
-                protocol.heard(ask, answer, Moment(now));
+                protocol.on_response(ask, answer, Moment(now));
             }
         }
         for (fence, (job, _)) in handlers.extract_if(.., |_, (_, ends)| *ends <= now) {
-            let verdict = habits.verdict(fence, rng);
+            let verdict = behaviour.verdict(fence, rng);
             let next = next_step(job, &verdict, rng);
-            protocol.ended_then(fence, verdict, next, Moment(now));
+            protocol.finish_with_next_step(fence, verdict, next, Moment(now));
         }
         let mut calls = Vec::new();
         loop {
@@ -154,7 +154,7 @@ impl Process {
                             return Err(format!("starts job {} beside its own handler", job.id));
                         }
                         let others = handlers.values().map(|(_, ends)| ends.saturating_sub(now));
-                        let takes = habits.takes(job.details.lease_ms.is_some(), others, rng);
+                        let takes = behaviour.takes(job.details.lease_ms.is_some(), others, rng);
                         let ends = if hangs(job.id) { u64::MAX } else { now + takes };
                         handlers.insert(job.fence, (job.id, ends));
                     }
@@ -234,8 +234,8 @@ impl Process {
 
     pub(in crate::sim) fn has_ended(&self) -> bool {
         match &self.form {
-            Form::Handlers(protocol, _) => protocol.ended_with().is_some(),
-            Form::Commands(commands) => commands.supervisor.ended_with().is_some(),
+            Form::Handlers(protocol, _) => protocol.stop_report().is_some(),
+            Form::Commands(commands) => commands.supervisor.stop_report().is_some(),
         }
     }
 
@@ -245,7 +245,7 @@ impl Process {
         let has_heard = !self.inputs.iter().any(|input| matches!(input, Input::Stop(_)));
         let Form::Commands(commands) = self.form else { return Legacy::default() };
         let Legacy { kept, conduct } = commands.legacy;
-        let conduct = (was_stopping && has_heard).then(|| conduct.handed_on(has_ended));
+        let conduct = (was_stopping && has_heard).then(|| conduct.inherited_state(has_ended));
         Legacy { kept, conduct: conduct.unwrap_or_default() }
     }
 }
@@ -255,7 +255,7 @@ impl Commands {
     fn step(
         &mut self,
         inputs: &mut Vec<Input>,
-        habits: JobBehaviour,
+        behaviour: JobBehaviour,
         rng: &mut Rng,
         now: u64,
     ) -> Result<Vec<Call>, Violation> {
@@ -266,11 +266,15 @@ impl Commands {
         }
         loop {
             for input in inputs.drain(..) {
-                self.legacy.conduct.hears(&input, self.supervisor.incarnation(), Moment(now));
+                self.legacy.conduct.observe_input(
+                    &input,
+                    self.supervisor.incarnation(),
+                    Moment(now),
+                );
                 self.supervisor.handle_input(input, Moment(now));
             }
             for action in self.supervisor.step(Moment(now)) {
-                self.legacy.conduct.does(&action, Moment(now))?;
+                self.legacy.conduct.check_action(&action, Moment(now))?;
                 match (action, &mut self.guard) {
                     (Action::Call { ask, request, timeout }, _) => {
                         calls.push((ask, request, timeout))
@@ -289,7 +293,7 @@ impl Commands {
                     }
                     (Action::KillGuard, Some(guard)) => guard.die(),
                     (Action::StartGuard, None) => {
-                        self.guard = Some(Guard::new(habits, rng.fork()));
+                        self.guard = Some(Guard::new(behaviour, rng.fork()));
                         inputs.push(Input::GuardStarted);
                     }
                     (action, _) => return Err(format!("is wrong about its guard: {action:?}")),

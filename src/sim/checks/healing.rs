@@ -125,7 +125,11 @@ impl Questions {
 /// Checks a message from a node whose disk is marked as healing. The node may only act as a
 /// follower and send requests. Its acknowledgements must be marked as not counting toward a quorum
 /// (`raft/healing.rs`).
-pub(super) fn may_say(from: NodeId, to: NodeId, message: &Message) -> Result<(), Violation> {
+pub(super) fn check_healing_message(
+    from: NodeId,
+    to: NodeId,
+    message: &Message,
+) -> Result<(), Violation> {
     let what = match message {
         Message::ReadIndex { .. }
         | Message::AppendReply { healing: Some(_), .. }
@@ -224,11 +228,11 @@ mod tests {
         };
         let poll = |term| Message::PreVote { term, last_index: Index(0), last_term: Term(0) };
         for allowed in [question(7), reply(Some(7)), poll(Term(0))] {
-            assert_eq!(may_say(HEALS, LEADS, &allowed), Ok(()));
+            assert_eq!(check_healing_message(HEALS, LEADS, &allowed), Ok(()));
         }
         let vote = Message::VoteReply { term: Term(5), granted: false };
         for forbidden in [vote, reply(None), poll(Term(1)), answer(5)] {
-            assert!(may_say(HEALS, LEADS, &forbidden).is_err(), "{forbidden:?}");
+            assert!(check_healing_message(HEALS, LEADS, &forbidden).is_err(), "{forbidden:?}");
         }
     }
 }

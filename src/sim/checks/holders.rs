@@ -14,7 +14,7 @@ use crate::types::{Fence, JobId};
 pub struct Holders {
     held: BTreeMap<JobId, (u64, Fence)>,
     begun: BTreeSet<Fence>,
-    begun_ever: u64,
+    started_total: u64,
     /// The first fence at which a retry must wait for the cancelled attempt to stop. The cluster's
     /// level enables this rule.
     exclusive_from: Option<Fence>,
@@ -29,7 +29,7 @@ impl Holders {
                 "fence {fence} is begun twice, now by worker {worker} with job {job}"
             ));
         }
-        self.begun_ever += 1;
+        self.started_total += 1;
         self.hold(worker, job, fence)
     }
 
@@ -72,7 +72,7 @@ impl Holders {
     /// Returns the total number of assignments started.
     #[must_use]
     pub fn begun(&self) -> u64 {
-        self.begun_ever
+        self.started_total
     }
 
     /// Drops old fences, so that memory stays bounded.

@@ -48,7 +48,7 @@ pub(in crate::sim) struct Oracle {
     members: Configuration,
     reconfigured: u64,
     /// Each machine's last configuration as leader. The term and index identify the configuration.
-    led_with: BTreeMap<NodeId, ((Term, Index), Configuration)>,
+    leader_configurations: BTreeMap<NodeId, ((Term, Index), Configuration)>,
 }
 
 impl Oracle {
@@ -213,11 +213,11 @@ impl Oracle {
         self.disks.get(&node).map_or(Ok(()), |(_, dir)| quorums::may_campaign(raft, *dir))?;
         let since = (raft.term(), raft.configuration_index());
         if raft.role() != Role::Leader
-            || self.led_with.get(&node).is_some_and(|(known, _)| *known == since)
+            || self.leader_configurations.get(&node).is_some_and(|(known, _)| *known == since)
         {
             return Ok(());
         }
-        self.led_with.insert(node, (since, raft.configuration().clone()));
+        self.leader_configurations.insert(node, (since, raft.configuration().clone()));
         quorums::may_lead(raft, &self.members, self.top.1)
     }
 
@@ -283,7 +283,7 @@ impl Oracle {
             let holders = |known: &Configuration| known.voters.iter().filter(holds).count();
             let is_held = |known: &Configuration| holders(known) >= majority(known.voters.len());
             // The leader's configuration may have changed later in the same turn.
-            let before = self.led_with.get(&node).map(|(_, known)| known);
+            let before = self.leader_configurations.get(&node).map(|(_, known)| known);
             if !is_held(raft.configuration()) && !before.is_some_and(is_held) {
                 return Err(format!(
                     "node {node}: entry {commit} of term {term} counts as committed, and only {} of {} \
@@ -346,7 +346,7 @@ pub(in crate::sim) fn may_leave(
     disk: &Durable,
 ) -> Result<(), Violation> {
     let hard = disk.hard;
-    let said = |what: &str| {
+    let fail = |what: &str| {
         Err(format!(
             "node {from} {what}, and its disk has term {}, vote {:?}, entry {}",
             hard.term, hard.vote, disk.last
@@ -354,7 +354,7 @@ pub(in crate::sim) fn may_leave(
     };
     let term = message.term();
     if disk.healing {
-        healing::may_say(from, to, message)?;
+        healing::check_healing_message(from, to, message)?;
     }
     if matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. }) {
         return Ok(());
@@ -362,16 +362,16 @@ pub(in crate::sim) fn may_leave(
     if let Message::AppendReply { outcome: AppendOutcome::Accepted { match_index }, .. } = message
         && *match_index > disk.last.max(disk.snapshot)
     {
-        return said(&format!("tells that entry {match_index} is durable"));
+        return fail(&format!("tells that entry {match_index} is durable"));
     }
     if hard.term < term {
-        return said(&format!("speaks in term {term}"));
+        return fail(&format!("speaks in term {term}"));
     }
     if let Some(candidate) = granted(from, to, message)
         && hard.term == term
         && hard.vote != Some(candidate)
     {
-        return said(&format!("votes for node {candidate} in term {term}"));
+        return fail(&format!("votes for node {candidate} in term {term}"));
     }
     Ok(())
 }

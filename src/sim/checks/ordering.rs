@@ -25,13 +25,13 @@ const GRACE_MS: u64 = 8000;
 
 /// The state before a command, for comparison with the state after it.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct Before {
+pub(in crate::sim) struct PriorState {
     /// The running jobs that the command cancels or expires.
     running: Vec<Arc<Job>>,
     rules: Option<Rules>,
 }
 
-impl Before {
+impl PriorState {
     pub(in crate::sim) fn of(machine: &Machine, command: &Command) -> Self {
         let running =
             |id: &JobId| machine.job(*id).filter(|it| it.status == Status::Running).cloned();
@@ -79,7 +79,7 @@ impl OrderWatch {
         &mut self,
         machine: &Machine,
         command: &Command,
-        before: Before,
+        before: PriorState,
     ) -> Result<(), Violation> {
         if machine.level() < Level::ORDERING {
             return Ok(());

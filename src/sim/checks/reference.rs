@@ -26,7 +26,7 @@ use crate::sim::checks::fairness::FairnessWatch;
 use crate::sim::checks::groups::{Failures, GroupWatch};
 use crate::sim::checks::inputs::InputWatch;
 use crate::sim::checks::leases::{LeaseCounts, LeaseWatch};
-use crate::sim::checks::ordering::{Before, OrderWatch};
+use crate::sim::checks::ordering::{OrderWatch, PriorState};
 use crate::sim::checks::resources::ResourceWatch;
 use crate::sim::checks::worker_leases::Observation;
 use crate::sim::violation::Violation;
@@ -58,9 +58,9 @@ struct Progress {
 }
 
 /// The jobs of an atomic submit. The flag is set if the job existed before the submit.
-struct Together<'a>(Vec<(&'a JobId, bool)>);
+struct AtomicJobs<'a>(Vec<(&'a JobId, bool)>);
 
-impl<'a> Together<'a> {
+impl<'a> AtomicJobs<'a> {
     fn before(machine: &Machine, command: &'a Command) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is all or nothing")]
         let jobs = match command {
@@ -234,8 +234,8 @@ impl Reference {
                     })?;
                     let crons = self.machine.crons().clone();
                     let command = without_author(&stamped.command);
-                    let together = Together::before(&self.machine, command);
-                    let before = Before::of(&self.machine, command);
+                    let together = AtomicJobs::before(&self.machine, command);
+                    let before = PriorState::of(&self.machine, command);
                     let failures = Failures::of(&self.machine, command);
                     let bulk =
                         BulkStep::before(&self.machine, command, &mut self.bulk_comparisons)?;
@@ -624,7 +624,7 @@ mod tests {
         };
         let command = Command::SubmitAtomic(vec![job(1), job(4)]);
         let before = reference();
-        let together = Together::before(&before.machine, &command);
+        let together = AtomicJobs::before(&before.machine, &command);
         let all = Outcome::SubmittedAtomic(Ok(vec![false, true]));
         let none = Outcome::SubmittedAtomic(Err(NotTaken {
             position: 1,

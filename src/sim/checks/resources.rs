@@ -74,11 +74,11 @@ impl ResourceWatch {
             let Event::Assigned { worker, incarnation, job, fence } = event else { continue };
             let size = machine.job(*job).map(|job| job.size()).unwrap_or_default();
             if !size.is_plain() {
-                let told = machine.assignments(worker, *incarnation, Fence(fence.0 - 1), 1);
+                let assignments = machine.assignments(worker, *incarnation, Fence(fence.0 - 1), 1);
                 // The payload may be on a simulated disk that the reference cannot read.
                 let granted = || Some(machine.allocations().grant_of(*job)?.resources.clone());
                 let resources =
-                    told.first().map(|it| it.details().resources.clone()).or_else(granted);
+                    assignments.first().map(|it| it.details().resources.clone()).or_else(granted);
                 let resources = resources.unwrap_or_default();
                 if !resources.iter().map(|(name, it)| (name, it.amount())).eq(size.needs.iter()) {
                     return Err(format!("job {job} needs {size}, but gets `{resources}`"));

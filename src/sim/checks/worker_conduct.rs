@@ -17,7 +17,7 @@ use crate::sim::violation::Violation;
 use crate::types::{Fence, Incarnation};
 use crate::wire::message::{Code, Reply, Request};
 use crate::worker::guard_protocol::{Event, Order};
-use crate::worker::supervisor::probation::{APART_MIN, DEATHS_MIN};
+use crate::worker::supervisor::probation::{DEATHS_MIN, ISOLATION_MIN};
 use crate::worker::supervisor::{Action, Input};
 
 /// The checks' state for one worker.
@@ -37,7 +37,7 @@ pub(in crate::sim) struct ConductChecker {
     /// The start time of each command that should still be running.
     ordered: BTreeMap<Fence, Moment>,
     /// Jobs that arrived with a history of worker deaths.
-    notorious: BTreeSet<Fence>,
+    crash_prone: BTreeSet<Fence>,
     /// Jobs that died with a guard and are not released yet. These jobs did not kill the guard.
     bystanders: BTreeSet<Fence>,
     has_killed_a_guard: bool,
@@ -47,14 +47,14 @@ pub(in crate::sim) struct ConductChecker {
 
 impl ConductChecker {
     /// Observes an input before the worker handles it. `own` is the worker's incarnation.
-    pub(in crate::sim) fn hears(&mut self, input: &Input, own: Incarnation, now: Moment) {
+    pub(in crate::sim) fn observe_input(&mut self, input: &Input, own: Incarnation, now: Moment) {
         match input {
             Input::Answer(ask, answer) => self.answered(*ask, answer, own),
             Input::Measured(..) => {}
             Input::Notice(Notice::Begin { assignment, deaths, .. })
                 if deaths.count >= DEATHS_MIN =>
             {
-                self.notorious.insert(assignment.fence);
+                self.crash_prone.insert(assignment.fence);
             }
             Input::Notice(Notice::Held { assignments, .. }) => {
                 // The list of an ended incarnation is empty, but its leased commands continue.
@@ -65,12 +65,12 @@ impl ConductChecker {
             | Input::Guard(Event::Ended { fence, .. } | Event::Unfit { fence, .. })
             | Input::NotStarted(fence, _) => {
                 self.ordered.remove(fence);
-                self.notorious.remove(fence);
+                self.crash_prone.remove(fence);
                 self.leased.remove(fence);
             }
             Input::GuardGone(_) => {
                 let is_on_probation = |fence: &Fence, at: &mut Moment| {
-                    self.notorious.contains(fence) && now.since(*at) < APART_MIN
+                    self.crash_prone.contains(fence) && now.since(*at) < ISOLATION_MIN
                 };
                 let mut died = std::mem::take(&mut self.ordered);
                 if !died.is_empty() {
@@ -121,11 +121,15 @@ impl ConductChecker {
     }
 
     /// Checks an action of the worker.
-    pub(in crate::sim) fn does(&mut self, action: &Action, now: Moment) -> Result<(), Violation> {
+    pub(in crate::sim) fn check_action(
+        &mut self,
+        action: &Action,
+        now: Moment,
+    ) -> Result<(), Violation> {
         match action {
             // Repeating a registration ends no incarnation.
             Action::Call { ask: Ask::DeclareProcess { .. }, .. } => {}
-            Action::Call { request, .. } => return self.says(request),
+            Action::Call { request, .. } => return self.check_request(request),
             Action::Order(Order::Start(start)) => {
                 self.ordered.insert(start.fence, now);
                 self.leased.extend(start.lease_ms.map(|_| start.fence));
@@ -146,7 +150,7 @@ impl ConductChecker {
         Ok(())
     }
 
-    fn says(&mut self, request: &Request) -> Result<(), Violation> {
+    fn check_request(&mut self, request: &Request) -> Result<(), Violation> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else decides about jobs")]
         match request {
             Request::BatchUpdateJobStatus(updates) => self.reports(updates.iter()),
@@ -223,7 +227,7 @@ impl ConductChecker {
 
     /// Returns the state that the next process inherits when a node is shut down. `has_ended` means
     /// that the process exited and was not killed.
-    pub(in crate::sim) fn handed_on(&self, has_ended: bool) -> Self {
+    pub(in crate::sim) fn inherited_state(&self, has_ended: bool) -> Self {
         let open_report = if has_ended { self.open_report.clone() } else { Vec::new() };
         Self { blameless: self.blameless, open_report, ..Self::default() }
     }

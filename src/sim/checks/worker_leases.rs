@@ -52,7 +52,7 @@ impl WorkerLeases {
         self.acknowledged = self.acknowledged.max(sent);
     }
 
-    pub(in crate::sim) fn told(&mut self, fence: Fence, lease_ms: u64) {
+    pub(in crate::sim) fn record_lease(&mut self, fence: Fence, lease_ms: u64) {
         if lease_ms > self.lease_ms(fence) {
             self.leases.insert(fence, lease_ms);
             keep_last(&mut self.leases, LEASES_MAX);

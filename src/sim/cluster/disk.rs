@@ -130,14 +130,14 @@ fn lock(content: &Shared) -> MutexGuard<'_, Content> {
 
 /// The pending fault for mutating calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Trouble {
+enum PendingFault {
     #[default]
     None,
     /// The number of calls left until the power fails. The interrupted call does half its work, and
     /// all later calls fail.
     CutAfter(u64),
     /// The power is off.
-    Dark,
+    PowerOff,
     /// An I/O error occurs after this many calls.
     FailAfter(u64),
 }
@@ -146,7 +146,7 @@ enum Trouble {
 struct State {
     names: BTreeMap<String, Shared>,
     durable_names: BTreeMap<String, Shared>,
-    trouble: Trouble,
+    pending_fault: PendingFault,
     full: bool,
     /// The limit on the total size of the named files.
     capacity_bytes: Option<u64>,
@@ -180,7 +180,7 @@ pub struct SimFile {
 
 /// How much of a call takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Leave {
+enum Extent {
     Whole,
     Half,
     /// The call fails, and the unsynced data is marked clean.
@@ -193,42 +193,42 @@ impl SimDisk {
     }
 
     /// Counts a mutating call, and returns how much of it takes effect.
-    fn enter(state: &mut State) -> io::Result<Leave> {
-        match state.trouble {
-            Trouble::None => Ok(Leave::Whole),
-            Trouble::CutAfter(0) => {
-                state.trouble = Trouble::Dark;
-                Ok(Leave::Half)
+    fn enter(state: &mut State) -> io::Result<Extent> {
+        match state.pending_fault {
+            PendingFault::None => Ok(Extent::Whole),
+            PendingFault::CutAfter(0) => {
+                state.pending_fault = PendingFault::PowerOff;
+                Ok(Extent::Half)
             }
-            Trouble::CutAfter(calls) => {
-                state.trouble = Trouble::CutAfter(calls - 1);
-                Ok(Leave::Whole)
+            PendingFault::CutAfter(calls) => {
+                state.pending_fault = PendingFault::CutAfter(calls - 1);
+                Ok(Extent::Whole)
             }
-            Trouble::Dark => Err(dark()),
-            Trouble::FailAfter(0) => {
-                state.trouble = Trouble::None;
-                Ok(Leave::Fail)
+            PendingFault::PowerOff => Err(power_off_error()),
+            PendingFault::FailAfter(0) => {
+                state.pending_fault = PendingFault::None;
+                Ok(Extent::Fail)
             }
-            Trouble::FailAfter(calls) => {
-                state.trouble = Trouble::FailAfter(calls - 1);
-                Ok(Leave::Whole)
+            PendingFault::FailAfter(calls) => {
+                state.pending_fault = PendingFault::FailAfter(calls - 1);
+                Ok(Extent::Whole)
             }
         }
     }
 
     /// Schedules a power failure at a mutating call. A count of 0 means the next call.
     pub fn cut_after(&self, calls: u64) {
-        self.state().trouble = Trouble::CutAfter(calls);
+        self.state().pending_fault = PendingFault::CutAfter(calls);
     }
 
     /// Schedules an I/O error at a mutating call. 0 is the next one.
     pub fn fail_after(&self, calls: u64) {
-        self.state().trouble = Trouble::FailAfter(calls);
+        self.state().pending_fault = PendingFault::FailAfter(calls);
     }
 
     /// Cancels the faults scheduled by [`SimDisk::cut_after`] and [`SimDisk::fail_after`].
     pub fn mend(&self) {
-        self.state().trouble = Trouble::None;
+        self.state().pending_fault = PendingFault::None;
     }
 
     pub fn set_full(&self, full: bool) {
@@ -270,7 +270,7 @@ impl SimDisk {
         }
         state.durable_names.clone_from(&names);
         state.names = names;
-        state.trouble = Trouble::None;
+        state.pending_fault = PendingFault::None;
     }
 
     /// Returns an independent copy of the synced data only.
@@ -314,15 +314,15 @@ impl SimDisk {
     }
 }
 
-fn whole(leave: Leave) -> io::Result<()> {
+fn whole(leave: Extent) -> io::Result<()> {
     match leave {
-        Leave::Whole => Ok(()),
-        Leave::Half => Err(dark()),
-        Leave::Fail => Err(io::Error::other("input/output error")),
+        Extent::Whole => Ok(()),
+        Extent::Half => Err(power_off_error()),
+        Extent::Fail => Err(io::Error::other("input/output error")),
     }
 }
 
-fn dark() -> io::Error {
+fn power_off_error() -> io::Error {
     io::Error::other("the power is gone")
 }
 
@@ -410,9 +410,9 @@ impl DiskFile for SimFile {
         let mut content = lock(&self.content);
         let leave = SimDisk::enter(&mut state)?;
         match leave {
-            Leave::Whole => content.write(bytes, offset),
-            Leave::Half => content.write(bytes.get(..bytes.len() / 2).unwrap_or_default(), offset),
-            Leave::Fail => {}
+            Extent::Whole => content.write(bytes, offset),
+            Extent::Half => content.write(bytes.get(..bytes.len() / 2).unwrap_or_default(), offset),
+            Extent::Fail => {}
         }
         whole(leave)
     }
@@ -421,9 +421,9 @@ impl DiskFile for SimFile {
         let leave = SimDisk::enter(&mut self.disk.state())?;
         let mut content = lock(&self.content);
         match leave {
-            Leave::Whole => content.sync(),
-            Leave::Half => {}
-            Leave::Fail => content.sync_failed(),
+            Extent::Whole => content.sync(),
+            Extent::Half => {}
+            Extent::Fail => content.sync_failed(),
         }
         whole(leave)
     }

@@ -42,7 +42,7 @@ pub(in crate::sim) struct Network {
     pub(in crate::sim) lose: Temporary<u32>,
     pub(in crate::sim) repeat: Temporary<u32>,
     pub(in crate::sim) delay: Temporary<u64>,
-    pub(in crate::sim) astray: Temporary<u32>,
+    pub(in crate::sim) misrouted: Temporary<u32>,
     /// The bytes that each node can send per second. See `uplinks.rs`.
     pub(in crate::sim) bandwidth: Temporary<u64>,
 }
@@ -56,7 +56,7 @@ impl Network {
             lose: Temporary::default(),
             repeat: Temporary::default(),
             delay: Temporary::default(),
-            astray: Temporary::default(),
+            misrouted: Temporary::default(),
             bandwidth: Temporary::default(),
         }
     }
@@ -103,7 +103,7 @@ impl Network {
 
     /// Decides whether a snapshot chunk is lost or misordered.
     pub(super) fn strays(&mut self, now: u64) -> bool {
-        let percent = self.astray.at(now);
+        let percent = self.misrouted.at(now);
         self.chance(percent)
     }
 
@@ -122,6 +122,6 @@ impl Network {
         self.lose = Temporary::default();
         self.repeat = Temporary::default();
         self.delay = Temporary::default();
-        self.astray = Temporary::default();
+        self.misrouted = Temporary::default();
     }
 }

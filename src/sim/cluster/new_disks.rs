@@ -76,7 +76,7 @@ impl World {
 }
 
 /// Checks that a node with a new disk stays empty, because the cluster still exists on other nodes.
-pub(super) fn stays_empty(id: NodeId, raft: &Raft) -> Result<(), Violation> {
+pub(super) fn check_stays_empty(id: NodeId, raft: &Raft) -> Result<(), Violation> {
     if raft.role() == Role::Leader || raft.last_index() > Index(0) {
         return Err(format!(
             "node {id} has a new disk and is a {:?} with a log up to {}: there are two clusters",

@@ -82,7 +82,7 @@ pub(in crate::sim) struct Node {
     /// How long the node waits for the operator. `None` waits for the end of the round.
     pub(in crate::sim) heal_after_ms: Option<u64>,
     /// Its next start heals.
-    pub(in crate::sim) told_to_heal: bool,
+    pub(in crate::sim) heals_on_start: bool,
     /// The batch that was in flight when the node last stopped. It may or may not be on disk.
     pub(in crate::sim) doubtful: Option<Persist>,
     /// The position of the last log record.
@@ -131,7 +131,7 @@ impl Node {
             out: None,
             damage: None,
             heal_after_ms: None,
-            told_to_heal: false,
+            heals_on_start: false,
             doubtful: None,
             last_record: (0, 0),
             cut_at_start: None,
@@ -186,7 +186,7 @@ impl Node {
 
     /// Decides whether an input waits for the next tick.
     pub(super) fn gathers(&mut self, now: u64) -> bool {
-        let percent = self.settings.together_percent;
+        let percent = self.settings.batched_percent;
         self.starved.at(now).is_some() || percent > 0 && self.rng.u32(0..100) < percent
     }
 

@@ -27,7 +27,7 @@ use crate::wire::message::Request;
 pub(in crate::sim) const SPARES: u64 = 2;
 
 /// Maximum interval between the operator's checks.
-const LOOK_MS_MAX: u64 = 100;
+const CHECK_INTERVAL_MS_MAX: u64 = 100;
 
 /// Reasons why a machine does not start.
 const SPARE: &str = "it is spare";
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Starts a membership change.
-    pub(in crate::sim) fn start_membership_change(&mut self, chore: OperatorTask, rng: &mut Rng) {
+    pub(in crate::sim) fn start_membership_change(&mut self, task: OperatorTask, rng: &mut Rng) {
         let known = self.oracle.members().clone();
         let members: Vec<Member<'_>> = known.members().collect();
         let is_out =
@@ -69,7 +69,7 @@ impl World {
         let Some(member) = first.or(rng.choice(&members)).copied() else { return };
         let Some(machine) = self.machine_of(member).map(|node| node.id) else { return };
         let has_spare = self.spare().is_some();
-        match chore {
+        match task {
             OperatorTask::Add => self.apply_for(None, rng.u32(0..5) == 0),
             OperatorTask::Remove if self.can_spare(None, Some(member.id)) => {
                 self.operator.leaving.insert(member.id);
@@ -208,7 +208,7 @@ impl World {
 
     /// Sends all pending requests to any node that considers itself the leader.
     pub(in crate::sim) fn operate(&mut self) -> Result<(), Violation> {
-        let after = self.rng.u64(1..LOOK_MS_MAX);
+        let after = self.rng.u64(1..CHECK_INTERVAL_MS_MAX);
         self.later(after, EventKind::Operator);
         self.follow_members();
         self.dial_routes()?;

@@ -27,9 +27,9 @@ impl World {
         if let Some(rot) = node.rots.take() {
             node.rotted |= node.rot(rot.seed).is_some();
             node.heal_after_ms = rot.heal_after_ms;
-            node.told_to_heal |= rot.heal_after_ms == Some(0);
+            node.heals_on_start |= rot.heal_after_ms == Some(0);
         }
-        let heals = std::mem::take(&mut node.told_to_heal);
+        let heals = std::mem::take(&mut node.heals_on_start);
         if heals && node.rotted && hurts && node.rng.u32(0..3) == 0 {
             node.cut_at_start = Some(node.rng.u64(0..HEALING_CALLS));
         }
@@ -59,14 +59,14 @@ impl World {
                 node.disk.cut(&mut node.rng, torn);
                 let after = node.rng.u64(20..1000);
                 // A node that has started healing continues, even if `--heal` is not given again.
-                node.told_to_heal = heals && (!hurts || node.rng.bool());
+                node.heals_on_start = heals && (!hurts || node.rng.bool());
                 self.start_at(id, now + after);
                 Ok(())
             }
             Refused::Damaged(why) if node.rotted && !heals => {
                 self.report.damaged += u64::from(node.damage.replace(why).is_none());
                 if let Some(after_ms) = if hurts { node.heal_after_ms } else { Some(0) } {
-                    node.told_to_heal = true;
+                    node.heals_on_start = true;
                     self.start_at(id, now + after_ms.max(1));
                 }
                 Ok(())

@@ -323,7 +323,7 @@ pub(in crate::sim) struct Durable {
     /// the state is kept until the node has healed.
     lost: Option<Box<Self>>,
     /// The state of the node's previous disk. This state still counts while the disk is removed.
-    taken_out: Option<Box<Self>>,
+    removed_disk: Option<Box<Self>>,
 }
 
 impl Durable {
@@ -335,12 +335,12 @@ impl Durable {
 
     /// Replaces this disk with an empty one.
     pub(in crate::sim) fn take_out(&mut self) {
-        self.taken_out = Some(Box::new(std::mem::take(self)));
+        self.removed_disk = Some(Box::new(std::mem::take(self)));
     }
 
     /// Puts the previous disk back.
     pub(in crate::sim) fn put_back(&mut self) {
-        if let Some(old) = self.taken_out.take() {
+        if let Some(old) = self.removed_disk.take() {
             *self = *old;
         }
     }
@@ -389,7 +389,7 @@ impl Durable {
     /// Returns whether this disk counts towards an entry's quorum. For a healing node, only its
     /// state before the damage counts.
     pub(in crate::sim) fn counts(&self, index: Index, term: Term) -> bool {
-        if let Some(old) = &self.taken_out {
+        if let Some(old) = &self.removed_disk {
             return old.counts(index, term);
         }
         match &self.lost {

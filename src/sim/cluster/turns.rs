@@ -7,7 +7,7 @@ use crate::replica::core::Replica;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::Answer;
 use crate::sim::checks::oracle::may_leave;
-use crate::sim::cluster::new_disks::stays_empty;
+use crate::sim::cluster::new_disks::check_stays_empty;
 use crate::sim::cluster::node::Node;
 use crate::sim::cluster::storage::{Refused, Store};
 use crate::sim::cluster::uplinks::Connection;
@@ -97,7 +97,7 @@ impl World {
             if has_old_disk {
                 self.oracle.after_turn(id, replica, &self.durable)?;
             } else {
-                stays_empty(id, replica.raft())?;
+                check_stays_empty(id, replica.raft())?;
             }
             if let Some(why) = output.unknown {
                 return Err(format!("node {id} does not understand its log: {why}"));

@@ -417,9 +417,9 @@ impl JobModel {
                 next.push(State::Ended { content, ending });
             }
             (State::Live { content, at }, Some(Cancelled::Ended(status))) => {
-                let told = |status_: Status| status.is_none_or(|status| status == status_);
+                let is_consistent = |status_: Status| status.is_none_or(|status| status == status_);
                 let mut push = |ending| next.push(State::Ended { content, ending });
-                if told(Status::Failed) {
+                if is_consistent(Status::Failed) {
                     let failed = |last| Ending::unreported(Status::Failed, last);
                     push(failed(self.taken_from(at)));
                     if self.may_expire(at) {
@@ -427,7 +427,7 @@ impl JobModel {
                     }
                 }
                 for status in [Status::Completed, Status::Failed] {
-                    if self.others_report && told(status) {
+                    if self.others_report && is_consistent(status) {
                         let last = Last::RanFrom(at);
                         push(Ending { status, result: None, reported: true, last });
                     }
@@ -437,8 +437,8 @@ impl JobModel {
                 next.extend((ending.status == Status::Cancelled).then_some(state));
             }
             (State::Ended { ending, .. }, Some(Cancelled::Ended(status))) => {
-                let told = status.is_none_or(|status| status == ending.status);
-                next.extend((told && ending.status != Status::Cancelled).then_some(state));
+                let is_consistent = status.is_none_or(|status| status == ending.status);
+                next.extend((is_consistent && ending.status != Status::Cancelled).then_some(state));
             }
             (_, Some(Cancelled::NotFound)) => next.extend(self.miss(state)),
             // No effect, which is the same as never being applied.

@@ -71,8 +71,8 @@ impl Record {
             }
         };
         let ghost = self.op.ghost().map(|op| Operation { op, invoked, returned: None });
-        let told = returned.is_some() || self.op.is_change();
-        let own = told.then(|| Operation { op: self.op.clone(), invoked, returned });
+        let is_recorded = returned.is_some() || self.op.is_change();
+        let own = is_recorded.then(|| Operation { op: self.op.clone(), invoked, returned });
         own.into_iter().chain(ghost)
     }
 }
@@ -241,19 +241,19 @@ mod tests {
 
     #[test]
     fn assignment_precedes_its_observers() {
-        let told = Op::Assigned { attempt: 1, fence: 4096 };
+        let assigned = Op::Assigned { attempt: 1, fence: 4096 };
         let seen = Seen { status: Status::Running, attempt: 1, fence: 4096, result: 0 };
         let look = Op::Look { seen: Some(seen) };
         let late = [
             record(0, Some(1), created()),
             record(10, Some(11), look.clone()),
-            record(20, Some(21), told.clone()),
+            record(20, Some(21), assigned.clone()),
         ];
         assert_eq!(verdict(&late), None);
         let pending = Seen { status: Status::Pending, fence: 0, ..seen };
         let back = [
             record(0, Some(1), created()),
-            record(10, Some(11), told),
+            record(10, Some(11), assigned),
             record(20, Some(21), Op::Look { seen: Some(pending) }),
         ];
         assert!(verdict(&back).is_some(), "it ran, and never was assigned");

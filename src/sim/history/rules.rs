@@ -42,11 +42,11 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
                 *submitted.entry(*job).or_default() |= is_there;
             }
             Op::Assigned { attempt, fence } => {
-                let told = *tokens.entry(*fence).or_insert((*job, *attempt));
-                if told != (*job, *attempt) {
+                let holder = *tokens.entry(*fence).or_insert((*job, *attempt));
+                if holder != (*job, *attempt) {
                     return Err(format!(
                         "fence {fence} is of attempt {} of job {} and of attempt {attempt} of job {job}",
-                        told.1, told.0
+                        holder.1, holder.0
                     ));
                 }
                 by_job.entry(*job).or_default().insert(*fence, *attempt);

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use crate::raft::quorum::majority;
 use crate::sim::cluster::network::Temporary;
 use crate::sim::faults::{Groups, Nodes, Victim, What};
-use crate::sim::hosts::LASTING_MS;
+use crate::sim::hosts::CONDITION_MS;
 use crate::sim::settings::{SCALED_SEGMENT_BYTES, SCALED_WINDOW_BYTES};
 use crate::sim::world::World;
 use crate::wire::health::kinds;
@@ -55,7 +55,7 @@ impl Condition {
         let far = rng.choice([5_000, 7_200_000, 31_536_000_000]).unwrap_or_default();
         // The world's clock starts only a day after 1970.
         let by_ms = if rng.bool() { far } else { -far.min(7_200_000) };
-        let (jumpers, for_ms) = (most.unwrap_or(Nodes::all(nodes)), rng.u64(1_000..LASTING_MS));
+        let (jumpers, for_ms) = (most.unwrap_or(Nodes::all(nodes)), rng.u64(1_000..CONDITION_MS));
         // A large job takes 0.3 to 1 s to reach all followers.
         let copies_bytes = (nodes - 1) * 2 * SCALED_WINDOW_BYTES as u64;
         let bytes_per_s = copies_bytes * 1000 / rng.u64(300..1000);
@@ -76,7 +76,7 @@ impl Condition {
 
     pub(super) fn begin(self, world: &mut World) {
         // The condition still holds at the last check.
-        let until = world.now + LASTING_MS + 1;
+        let until = world.now + CONDITION_MS + 1;
         if let Self::SlowLinks { bytes_per_s } = self {
             world.network.bandwidth = Temporary::new(bytes_per_s, until);
         }

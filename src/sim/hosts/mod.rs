@@ -29,7 +29,7 @@ use crate::wire::health::Finding;
 const START_MS: u64 = 4_000;
 
 /// How long the condition lasts.
-const LASTING_MS: u64 = 30_000;
+const CONDITION_MS: u64 = 30_000;
 
 /// The time for all findings to end. A leader has reported an overload for 5 s after it.
 const RECOVERY_MS: u64 = 20_000;
@@ -56,7 +56,7 @@ impl Hosts {
     pub(super) fn new(plan: &Plan) -> Option<Self> {
         let mut rng = Rng::with_seed(mix(0x68_6f73_7473, plan.seed));
         let world =
-            World::at_rest(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
+            World::quiescent(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
         let condition = Condition::draw(plan.groups, world.plan.nodes, &mut rng)?;
         Some(Self { world, condition, submitter: Submitter::default(), rng })
     }
@@ -73,7 +73,7 @@ impl Hosts {
         self.condition.begin(&mut self.world);
         self.world.report.faults += 1;
         let (term, starts) = (self.term(), self.starts());
-        self.pass(LASTING_MS, self.condition.job_bytes(), |hosts, since_ms| {
+        self.pass(CONDITION_MS, self.condition.job_bytes(), |hosts, since_ms| {
             hosts.condition.advance(&mut hosts.world, since_ms);
             hosts.check_progress(since_ms)?;
             hosts.check_durations()?;

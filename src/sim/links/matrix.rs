@@ -19,7 +19,7 @@ const RECOVERY_MS_MAX: u64 = 15_000;
 const REPORT_MS_MAX: u64 = 10_000;
 
 /// The checks continue for longer than a leader takes to resign.
-const LASTING_MS: u64 = RECOVERY_MS_MAX + 5_000;
+const CONDITION_MS: u64 = RECOVERY_MS_MAX + 5_000;
 
 /// A working cluster accepts a job at least this often.
 const GAP_MS_MAX: u64 = 2_000;
@@ -109,7 +109,7 @@ impl Matrix {
         let faulty: Vec<_> = self.0.iter().map(|(from, to, _)| (*from, *to)).collect();
         let can_commit = largest_linked_set(&ids, &faulty).len() >= majority(ids.len());
         // Dead links alone settle sooner, and `may-stop` must be right by then.
-        let lasting_ms = if self.stalls() { LASTING_MS } else { REPORT_MS_MAX };
+        let lasting_ms = if self.stalls() { CONDITION_MS } else { REPORT_MS_MAX };
         for since_ms in (1..=lasting_ms / STEP_MS).map(|step| step * STEP_MS) {
             trial.pass(STEP_MS)?;
             let gap_ms = trial.world.now - trial.submitter.accepted_at().max(began);

@@ -56,7 +56,7 @@ impl Trial {
     ) -> Result<(Report, T), Violation> {
         let mut rng = Rng::with_seed(seed);
         let plan = Plan { seed: rng.u64(..), nodes, groups: Groups::NONE, only: None };
-        let mut world = World::at_rest(plan);
+        let mut world = World::quiescent(plan);
         world.actors = Actors::of_workers(&[], &mut rng, world.plan.nodes);
         let mut trial = Self { world, submitter: Submitter::default(), rng, job_bytes: 0 };
         let result = trial.start().and_then(|()| body(&mut trial));

@@ -50,7 +50,7 @@ pub(super) fn run(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {
     let (mut trace, mut counts) = (0, LeaseCounts::default());
     for (name, workload) in WORKLOADS {
         let plan = Plan { seed: seeds.u64(..), groups: Groups::NONE, ..plan.clone() };
-        let mut scenario = Scenario { world: World::at_rest(plan), rng: seeds.fork() };
+        let mut scenario = Scenario { world: World::quiescent(plan), rng: seeds.fork() };
         workload(&mut scenario).map_err(|why| {
             format!("{why}, in the scenario of {name}\n{}", scenario.world.describe())
         })?;

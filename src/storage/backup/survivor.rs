@@ -49,7 +49,7 @@ impl<F: DiskFile> Survivor<F> {
         if matches!(identity.mark, Mark::SettingAside(_)) {
             return Err("its files are damaged, and --heal has started to move them aside".into());
         }
-        let snapshots = Snapshots::among(disk, disk.list()?)?;
+        let snapshots = Snapshots::from_names(disk, disk.list()?)?;
         let survey = Survey::of(disk, identity.salt)?;
         let missing_tail = survey.missing_tail(identity);
         if identity.begun && survey.is_blank() && snapshots.newest().is_none() {

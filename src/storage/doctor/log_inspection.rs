@@ -103,7 +103,7 @@ impl Reading {
 
     fn segment<D: Disk>(&mut self, disk: &D, salt: Option<u64>, number: u64) {
         let name = segment_name(number);
-        let bytes = match whole(disk, &name) {
+        let bytes = match read_whole(disk, &name) {
             Ok(bytes) => bytes,
             Err(error) => {
                 let what = format!("it cannot be read: {error}");
@@ -230,6 +230,6 @@ impl Reading {
 }
 
 /// Reads a whole file into memory. The segment size limits its length.
-fn whole<D: Disk>(disk: &D, name: &str) -> std::io::Result<Vec<u8>> {
-    recover::whole(&disk.open(name)?)
+fn read_whole<D: Disk>(disk: &D, name: &str) -> std::io::Result<Vec<u8>> {
+    recover::read_whole(&disk.open(name)?)
 }

@@ -143,7 +143,9 @@ impl Names {
             if name == identity::NAME {
                 sorted.identity = true;
             } else if AUXILIARY.contains(&name.as_str()) {
-            } else if name == identity::ASIDE || name == "snap.tmp" || name.starts_with("log.tmp-")
+            } else if name == identity::TEMPORARY_NAME
+                || name == "snap.tmp"
+                || name.starts_with("log.tmp-")
             {
                 sorted.leftovers.push(name);
             } else if name.starts_with("snap.part-") {
@@ -199,15 +201,15 @@ pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
         faults.extend(fault);
     }
     collections::sort_by_key(&mut report.snapshots, |snapshot| snapshot.index);
-    report.judge(disk, faults);
+    report.diagnose(disk, faults);
     Ok(Ok(report))
 }
 
 impl Report {
     /// Determines whether a node would start, and chooses the advice.
-    fn judge<D: Disk>(&mut self, disk: &D, mut faults: Vec<Finding>) {
-        let log_starts = self.judge_log(disk);
-        let snapshot_starts = self.judge_snapshots();
+    fn diagnose<D: Disk>(&mut self, disk: &D, mut faults: Vec<Finding>) {
+        let log_starts = self.check_log(disk);
+        let snapshot_starts = self.has_usable_snapshots();
         for fault in &mut faults {
             fault.kind = if snapshot_starts { Kind::Spare } else { Kind::Damage };
         }
@@ -225,7 +227,7 @@ impl Report {
     }
 
     /// Reads the log with the startup code, and returns whether that succeeds.
-    fn judge_log<D: Disk>(&mut self, disk: &D) -> bool {
+    fn check_log<D: Disk>(&mut self, disk: &D) -> bool {
         let Some(identity) = self.identity else { return false };
         let survey = match Survey::of(disk, identity.salt) {
             Ok(survey) => survey,
@@ -263,7 +265,7 @@ impl Report {
 
     /// Returns whether the snapshots allow a node to start. If the log needs a snapshot, an intact
     /// snapshot must cover the earlier entries (see [`crate::storage::snapshot::Snapshots::load`]).
-    fn judge_snapshots(&self) -> bool {
+    fn has_usable_snapshots(&self) -> bool {
         let mut is_fault = false;
         for snapshot in self.snapshots.iter().rev() {
             let reaches = self.first_index.is_none_or(|first| snapshot.index.next() >= first);
@@ -327,7 +329,7 @@ fn read_snapshot<D: Disk>(disk: &D, name: &str) -> (SnapshotView, Option<Finding
         term: None,
         records: None,
     };
-    let fault = match look(disk, name, &mut view) {
+    let fault = match inspect_snapshot(disk, name, &mut view) {
         Ok(()) => return (view, None),
         Err(SnapshotError::Damaged { offset, what, .. }) => {
             Finding::at(Kind::Damage, name.into(), offset, what)
@@ -343,7 +345,11 @@ fn read_snapshot<D: Disk>(disk: &D, name: &str) -> (SnapshotView, Option<Finding
     (view, Some(fault))
 }
 
-fn look<D: Disk>(disk: &D, name: &str, view: &mut SnapshotView) -> Result<(), SnapshotError> {
+fn inspect_snapshot<D: Disk>(
+    disk: &D,
+    name: &str,
+    view: &mut SnapshotView,
+) -> Result<(), SnapshotError> {
     let file = disk.open(name)?;
     view.bytes = file.size()?;
     let (head, start) = read_head(&file, name)?;

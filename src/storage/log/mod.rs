@@ -50,10 +50,10 @@ const ZEROES_BYTES: usize = 256 << 10;
 const COPY_BYTES: usize = 256 << 10;
 
 /// After each write, [`Pace::Ahead`] sleeps for this many times the write's duration.
-const ZEROES_REST: u32 = 3;
+const ZEROES_PAUSE_FACTOR: u32 = 3;
 
 /// Maximum sleep after one write, so that a slow disk does not cause even longer waits.
-const ZEROES_REST_MAX: Duration = Duration::from_millis(10);
+const ZEROES_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// How fast zeroes are written.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +94,7 @@ pub fn segment_name(number: u64) -> String {
 
 /// Returns the temporary name of a segment file that is being prepared or was released. Such files
 /// are removed at startup.
-fn aside_name(number: u64) -> String {
+fn temporary_name(number: u64) -> String {
     format!("log.tmp-{number:016x}")
 }
 
@@ -120,7 +120,7 @@ pub fn make_segment<D: Disk>(
     let Parked { name, file } = match parked {
         Some(parked) => parked,
         None => {
-            let name = aside_name(number);
+            let name = temporary_name(number);
             let file = disk.create(&name)?;
             write_zeroes(&file, 0, bytes, pace).map_err(|error| discard(disk, &name, error))?;
             Parked { name, file }
@@ -159,7 +159,7 @@ pub fn write_zeroes<F: DiskFile>(file: &F, from: u64, to: u64, pace: Pace<'_>) -
         });
         written?;
         if filled <= at {
-            std::thread::sleep((took * ZEROES_REST).min(ZEROES_REST_MAX));
+            std::thread::sleep((took * ZEROES_PAUSE_FACTOR).min(ZEROES_PAUSE_MAX));
         }
         at += count as u64;
     }
@@ -492,7 +492,7 @@ impl<D: Disk> Log<D> {
             && with_it <= PARKED_MAX
             && bytes.saturating_mul(with_it as u64) <= PARKED_BYTES_MAX;
         let parked = file.and_then(Arc::into_inner).filter(|_| is_kept);
-        let mut parked = parked.map(|file| Parked { name: aside_name(number), file });
+        let mut parked = parked.map(|file| Parked { name: temporary_name(number), file });
         match &parked {
             Some(Parked { name, .. }) => match self.disk.rename(&segment_name(number), name) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => parked = None,
@@ -533,7 +533,7 @@ impl<D: Disk> Log<D> {
 
     /// Durably copies a segment's open file to the name that it has lost, and uses the copy.
     pub(super) fn restore_segment(&mut self, number: u64, lost: &D::File) -> io::Result<()> {
-        let name = aside_name(number);
+        let name = temporary_name(number);
         let copy = Arc::new(self.disk.create(&name)?);
         for at in (0..lost.size()?).step_by(COPY_BYTES) {
             copy.write_at(&read_up_to(lost, at, COPY_BYTES)?, at)?;

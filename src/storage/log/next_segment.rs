@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::error::is_out_of_space;
-use crate::storage::log::{Pace, Parked, Segments, aside_name, discard, make_segment};
+use crate::storage::log::{Pace, Parked, Segments, discard, make_segment, temporary_name};
 
 /// If a segment's appends have at least this average size, new segments are only allocated, not
 /// filled with zeroes. Zeroes save a journal commit per sync, but double the bytes written. On ext4
@@ -143,7 +143,7 @@ impl<F: DiskFile> Segments<F> for Background<F> {
 
 /// Creates a segment's file without writing to it. Returns `None` if the file system cannot do so.
 fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Parked<D::File>>> {
-    let name = aside_name(number);
+    let name = temporary_name(number);
     let file = disk.create(&name)?;
     if !file.allocate(bytes).map_err(|error| discard(disk, &name, error))? {
         return Ok(None);

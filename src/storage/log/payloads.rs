@@ -130,7 +130,7 @@ mod tests {
         before.into_iter().for_each(|it| payloads.append(it));
         payloads.truncate(Index(7));
         payloads.append(large(7, 2, 1));
-        let mut is_let_go = |index, term| {
+        let mut is_marked_abandoned = |index, term| {
             let kept = Kept::payload(&vec![1; STORED_BYTES_MIN].into());
             let Kept::Stored(body) = &kept else { panic!("{kept:?}") };
             let body = Arc::clone(body);
@@ -138,9 +138,9 @@ mod tests {
             payloads.keep(&[brought], &shelves);
             kept.here().is_none()
         };
-        assert!(is_let_go(5, 1) && is_let_go(7, 2));
-        assert!(!is_let_go(7, 1), "another leader's");
-        assert!(!is_let_go(8, 2));
+        assert!(is_marked_abandoned(5, 1) && is_marked_abandoned(7, 2));
+        assert!(!is_marked_abandoned(7, 1), "another leader's");
+        assert!(!is_marked_abandoned(8, 2));
         payloads.release(1);
         assert_eq!(payloads.entries, [large(7, 2, 1)]);
     }

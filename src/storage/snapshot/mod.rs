@@ -58,12 +58,12 @@ struct Incoming<F> {
     at: u64,
     synced: u64,
     /// When the last chunk arrived.
-    heard: Instant,
+    last_active: Instant,
 }
 
 /// A file whose header is unreadable. The file stays in place, and its name supplies the index.
 #[derive(Clone, Debug)]
-struct Doubtful {
+struct UnreadableFile {
     index: Index,
     name: String,
     what: String,
@@ -73,7 +73,7 @@ struct Doubtful {
 struct State<F> {
     /// Sorted by index, without duplicate ids.
     known: Vec<SnapshotFile>,
-    doubtful: Vec<Doubtful>,
+    doubtful: Vec<UnreadableFile>,
     /// Files being sent, oldest first. These files stay open, so that they remain readable after
     /// removal.
     sending: VecDeque<([u8; 16], Arc<F>)>,
@@ -162,14 +162,14 @@ fn hex(id: &[u8; 16]) -> String {
 
 /// The large payloads of a snapshot that is being written, in file order. As soon as a payload's
 /// record is flushed, reads of that payload go to the new file.
-struct Moving {
+struct PayloadMoves {
     shelf: Arc<dyn Shelf>,
     /// The end of each payload's record, and the payload's own offset.
     bodies: VecDeque<(u64, u64, Arc<Stored>)>,
     moved: Vec<Move>,
 }
 
-impl Moving {
+impl PayloadMoves {
     fn take(&mut self, at: u64, record_bytes: usize, bodies: Vec<InRecord>) {
         let end = at + record_bytes as u64;
         self.bodies.extend(bodies.into_iter().map(|it| (end, at + it.at as u64, it.body)));
@@ -188,7 +188,7 @@ fn fill<F: DiskFile>(
     file: &F,
     head: &SnapshotFile,
     source: Source,
-    moving: &mut Moving,
+    moving: &mut PayloadMoves,
 ) -> Result<u64, SnapshotError> {
     let mut writer = Writer::new(file);
     writer.head(&head.meta, &head.id)?;
@@ -221,7 +221,7 @@ impl<D: Disk> Snapshots<D> {
     /// [`Snapshots::load`].
     pub fn open(disk: &D) -> Result<Self, SnapshotError> {
         let names = disk.list()?;
-        let found = Self::among(disk, names.clone())?;
+        let found = Self::from_names(disk, names.clone())?;
         if names.iter().any(|name| name == UNFINISHED) {
             disk.remove(UNFINISHED)?;
         }
@@ -231,7 +231,7 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Scans these files without changing anything.
-    pub(super) fn among(disk: &D, names: Vec<String>) -> Result<Self, SnapshotError> {
+    pub(super) fn from_names(disk: &D, names: Vec<String>) -> Result<Self, SnapshotError> {
         let (mut known, mut doubtful) = (Vec::new(), Vec::new());
         for name in names {
             if name.starts_with("snap-") {
@@ -240,10 +240,10 @@ impl<D: Disk> Snapshots<D> {
                     Ok((head, _start)) if name_of(&head) == name => known.push(head),
                     Ok(_other) => {
                         let what = "its header does not match its file name".into();
-                        doubtful.push(Doubtful { index: index_in(&name), name, what });
+                        doubtful.push(UnreadableFile { index: index_in(&name), name, what });
                     }
                     Err(SnapshotError::Damaged { what, .. }) => {
-                        doubtful.push(Doubtful { index: index_in(&name), name, what });
+                        doubtful.push(UnreadableFile { index: index_in(&name), name, what });
                     }
                     Err(error) => return Err(error),
                 }
@@ -283,7 +283,7 @@ impl<D: Disk> Snapshots<D> {
 
     /// Raises the alarm if a write of a received file failed. If the disk is only full, removes the
     /// file instead.
-    fn must<T>(&self, outcome: Result<T, SnapshotError>) -> Result<T, SnapshotError> {
+    fn check_write<T>(&self, outcome: Result<T, SnapshotError>) -> Result<T, SnapshotError> {
         if let Err(error) = &outcome
             && !(error.is_out_of_space() && self.remove_received().is_ok())
         {
@@ -320,7 +320,7 @@ impl<D: Disk> Snapshots<D> {
         let file = Arc::new(self.disk.create(UNFINISHED)?);
         let mut written = SnapshotFile { meta: meta.clone(), id, bytes: 0 };
         let shelf = self.shelf(&file, &written);
-        let mut moving = Moving { shelf, bodies: VecDeque::new(), moved: Vec::new() };
+        let mut moving = PayloadMoves { shelf, bodies: VecDeque::new(), moved: Vec::new() };
         written.bytes = match fill(&*file, &written, source, &mut moving) {
             Ok(bytes) => bytes,
             Err(error) if error.is_abandoned() || error.is_out_of_space() => {
@@ -379,7 +379,7 @@ impl<D: Disk> Snapshots<D> {
     /// or within [`RECEIVED_KEPT`].
     fn forget_received(&self) -> Result<(), SnapshotError> {
         let mut slot = self.incoming();
-        let is_kept = |it: &Incoming<D::File>| now().duration_since(it.heard) < RECEIVED_KEPT;
+        let is_kept = |it: &Incoming<D::File>| now().duration_since(it.last_active) < RECEIVED_KEPT;
         if slot.as_ref().is_some_and(is_kept) {
             return Ok(());
         }
@@ -451,17 +451,17 @@ impl<D: Disk> Snapshots<D> {
         if let Some(incoming) = slot.as_mut()
             && incoming.offer == *offer
         {
-            incoming.heard = now();
+            incoming.last_active = now();
             return Ok(incoming.at);
         }
         *slot = None;
-        let (file, at) = self.must(self.prepare(offer).map_err(SnapshotError::Io))?;
+        let (file, at) = self.check_write(self.prepare(offer).map_err(SnapshotError::Io))?;
         *slot = Some(Incoming {
             file: Arc::new(file),
             offer: offer.clone(),
             at,
             synced: at,
-            heard: now(),
+            last_active: now(),
         });
         Ok(at)
     }
@@ -510,7 +510,7 @@ impl<D: Disk> Snapshots<D> {
         if written.is_err() {
             *slot = None;
         }
-        self.must(written)
+        self.check_write(written)
     }
 
     /// Finishes a transfer: verifies the file, passes each record to `push`, and renames the file
@@ -532,12 +532,12 @@ impl<D: Disk> Snapshots<D> {
         match checked {
             Ok(found) => incoming.offer = found,
             Err(error) => {
-                self.must(self.disk.remove(&name).map_err(SnapshotError::Io))?;
+                self.check_write(self.disk.remove(&name).map_err(SnapshotError::Io))?;
                 return Err(error);
             }
         }
         let meta = incoming.offer.meta.clone();
-        self.must(self.place(&name, incoming)).map(|()| meta)
+        self.check_write(self.place(&name, incoming)).map(|()| meta)
     }
 
     /// Durably renames a verified file.
@@ -583,7 +583,7 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Returns all snapshots, with an error for each unreadable header.
-    fn newest_first(&self) -> Vec<(Index, Result<SnapshotFile, Doubtful>)> {
+    fn newest_first(&self) -> Vec<(Index, Result<SnapshotFile, UnreadableFile>)> {
         let state = self.state();
         let mut all: Vec<_> =
             state.known.iter().map(|file| (file.meta.index, Ok(file.clone()))).collect();
@@ -595,12 +595,12 @@ impl<D: Disk> Snapshots<D> {
     /// Verifies a snapshot, and then passes on its records.
     fn load_one(
         &self,
-        snapshot: &Result<SnapshotFile, Doubtful>,
+        snapshot: &Result<SnapshotFile, UnreadableFile>,
         push: &mut Push<'_>,
     ) -> Result<SnapshotMeta, SnapshotError> {
         let snapshot = match snapshot {
             Ok(snapshot) => snapshot,
-            Err(Doubtful { name, what, .. }) => {
+            Err(UnreadableFile { name, what, .. }) => {
                 let (file, what) = (name.clone(), what.clone());
                 return Err(SnapshotError::Damaged { file, offset: 0, what });
             }
@@ -626,7 +626,7 @@ impl<F: DiskFile> Incoming<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<u64> {
         self.file.write_at(bytes, self.at)?;
         self.at += bytes.len() as u64;
-        self.heard = now();
+        self.last_active = now();
         if self.at - self.synced >= SYNC_BYTES {
             self.file.sync()?;
             self.synced = self.at;

@@ -36,10 +36,10 @@ const CHUNK_BYTES: usize = 128 << 10;
 const CHUNKS_MAX: usize = 2;
 
 /// On a busy node, the writer sleeps for this multiple of its CPU time.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 /// Maximum length of one sleep.
-const REST_MAX: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// A node counts as busy for this long after it has applied an entry.
 const BUSY: Duration = Duration::from_millis(50);
@@ -70,7 +70,7 @@ impl Backup {
     /// Writes the backup, blocking the thread. On a busy node, the writer is throttled to a fifth
     /// of a core.
     pub(crate) fn write(self, sink: &mut dyn Write) -> io::Result<()> {
-        let paced = Paced {
+        let paced = PacedWriter {
             sink,
             shared: &self.shared,
             applied: self.head.index.0,
@@ -128,7 +128,7 @@ impl Write for Chunks {
 
 /// Sleeps between writes while entries are being applied. Lowering the thread priority would not
 /// throttle socket and disk I/O.
-struct Paced<'a> {
+struct PacedWriter<'a> {
     sink: &'a mut dyn Write,
     shared: &'a Shared,
     applied: u64,
@@ -139,7 +139,7 @@ struct Paced<'a> {
     worked: Duration,
 }
 
-impl Write for Paced<'_> {
+impl Write for PacedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Shared { metrics, snapshots, .. } = self.shared;
         let needs_space = snapshots.status().is_some_and(|it| it.needs_space.value() > 0);
@@ -155,7 +155,7 @@ impl Write for Paced<'_> {
         }
         let before = std::mem::replace(&mut self.worked, clock::thread_cpu());
         if now < self.busy_until {
-            std::thread::sleep((self.worked.saturating_sub(before) * REST).min(REST_MAX));
+            std::thread::sleep((self.worked.saturating_sub(before) * PAUSE_FACTOR).min(PAUSE_MAX));
         }
         self.sink.write(bytes)
     }

@@ -41,7 +41,7 @@ const POLL_MS: u64 = 10_000;
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// Pause after a poll failed temporarily.
-const TROUBLE_PAUSE: Duration = Duration::from_millis(500);
+const ERROR_PAUSE: Duration = Duration::from_millis(500);
 
 /// A page of events.
 #[derive(Serialize, JsonSchema)]
@@ -152,7 +152,7 @@ async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
     // Send a position only after all earlier events, because a client resumes from the last id.
     let begun = if events.is_empty() { format!("id: {next}\n: go\n\n") } else { ": go\n\n".into() };
     let mut ready = VecDeque::from([Bytes::from(begun)]);
-    ready.extend(events.iter().map(told));
+    ready.extend(events.iter().map(encode_event));
     (watch.after, watch.oldest, watch.wait_ms) = (Some(next), false, POLL_MS);
     let ctx = Arc::clone(&call.ctx);
     let changes = Changes { ctx: call.ctx, watch, ready, is_over: false, _place: place };
@@ -182,7 +182,7 @@ pub(in crate::web) fn stream_of(
     answer
 }
 
-fn told(event: &crate::jobs::change::Event) -> Bytes {
+fn encode_event(event: &crate::jobs::change::Event) -> Bytes {
     let data = serde_json::to_string(&EventShape::from(event));
     let data = data.unwrap_or_else(|error| format!("{{\"error\":{:?}}}", error.to_string()));
     Bytes::from(format!("id: {}\nevent: change\ndata: {data}\n\n", event.position))
@@ -205,17 +205,17 @@ impl Changes {
                 }
                 Ok(Watched { events, next }) => {
                     self.watch.after = Some(next);
-                    self.ready.extend(events.iter().map(told));
+                    self.ready.extend(events.iter().map(encode_event));
                 }
                 // The client read too slowly, and would miss events.
                 Err(refusal) if refusal.code == Code::FailedPrecondition => {
                     self.is_over = true;
-                    let said = serde_json::json!({ "message": refusal.message });
-                    return Some(Bytes::from(format!("event: gone\ndata: {said}\n\n")));
+                    let body = serde_json::json!({ "message": refusal.message });
+                    return Some(Bytes::from(format!("event: gone\ndata: {body}\n\n")));
                 }
                 Err(refusal) => {
                     log::debug!("an event stream will retry: {refusal}");
-                    task::sleep(TROUBLE_PAUSE).await;
+                    task::sleep(ERROR_PAUSE).await;
                 }
             }
         }

@@ -66,14 +66,14 @@ impl Printed {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         let draining = self.ctx.stop.draining();
         loop {
-            let heard = match self.first.take() {
-                Some(heard) => Ok(Some(heard)),
+            let event = match self.first.take() {
+                Some(event) => Ok(Some(event)),
                 None => futures::select_biased! {
-                    heard = self.reader.next().fuse() => heard,
+                    event = self.reader.next().fuse() => event,
                     _ = draining.recv().fuse() => return Err(io::Error::other("node is stopping")),
                 },
             };
-            match heard {
+            match event {
                 Ok(Some(Heard::Bytes(bytes))) => return Ok(Some(bytes)),
                 Ok(Some(Heard::Dropped(count))) => {
                     return Ok(Some(format!("\n... {count} bytes dropped\n").into()));

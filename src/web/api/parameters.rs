@@ -4,7 +4,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use crate::format::number::Number;
 use crate::format::schema::Duration;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::replica::rates::Step;
 use crate::types::{CronName, Fence, GroupName, JobId, QueueName, Tag, WorkerId};
@@ -100,7 +100,7 @@ pub(super) const FROM: Parameter =
 pub(super) const STEP: Parameter = Parameter {
     name: "step",
     about: "`1s` (the default) covers five minutes, `15s` four hours, and `5m` three days.",
-    schema: |_| json_schema!({ "type": "string", "enum": Step::ALL.map(|it| in_words(it.ms())) }),
+    schema: |_| json_schema!({ "type": "string", "enum": Step::ALL.map(|it| format_ms(it.ms())) }),
 };
 
 fn positive(_: &mut SchemaGenerator) -> Schema {

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use rustix::process::{Pid, Signal};
 
 use crate::jobs::job::Verdict;
-use crate::jobs::resources::{Usage, bytes_in_words};
+use crate::jobs::resources::{Usage, format_bytes};
 use crate::worker::guard::cgroup::{self, Cgroup};
 use crate::worker::guard::meter::{Meters, Reading};
 use crate::worker::guard::process_tree;
@@ -116,7 +116,7 @@ impl Account<'_> {
         if let Some(limit) = self.start.memory_limit_bytes.filter(|_| has_exceeded) {
             return Verdict::failed(format!(
                 "out of memory: killed for exceeding its limit of {}; raise --need mem",
-                bytes_in_words(limit)
+                format_bytes(limit)
             ));
         }
         let is_killed =

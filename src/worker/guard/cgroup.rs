@@ -71,7 +71,7 @@ impl Cgroup {
     }
 
     /// Returns the file to which a process writes `0` to join.
-    pub(super) fn entrance(&self) -> BorrowedFd<'_> {
+    pub(super) fn procs_file(&self) -> BorrowedFd<'_> {
         self.processes.as_fd()
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rustix::process::{Pid, test_kill_process_group};
 
 use crate::jobs::command_setup::Setup;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_error};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::output_limit;
@@ -21,7 +21,7 @@ use crate::worker::guard::launch::{LaunchError, Launcher, cut_text};
 use crate::worker::guard::leftover_processes::{Ended, end_leftovers};
 use crate::worker::guard::output_excerpt::{Excerpt, Kept};
 use crate::worker::guard::pipes::Pipes;
-use crate::worker::guard::process_table::{KillReason, Shared, Which};
+use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
 use crate::worker::guard::wakeups::TICK;
 use crate::worker::guard_protocol::{Event, Measurement, Start};
 use crate::worker::output_files::Writer;
@@ -44,43 +44,43 @@ pub(super) fn run(
 ) {
     let fence = start.fence;
     let mut unfit = None;
-    let verdict = match launcher.launch(start, table, account.cgroup.as_ref().map(Cgroup::entrance))
-    {
-        Ok((pid, output)) => {
-            account.started(pid);
-            if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
-                table.lock().limit(fence, Moment::now().after(timeout));
-                // While commands run, the guard's loop finds a later deadline by itself.
-                if timeout <= TICK {
-                    channels.notifier.wake();
+    let verdict =
+        match launcher.launch(start, table, account.cgroup.as_ref().map(Cgroup::procs_file)) {
+            Ok((pid, output)) => {
+                account.started(pid);
+                if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
+                    table.lock().limit(fence, Moment::now().after(timeout));
+                    // While commands run, the guard's loop finds a later deadline by itself.
+                    if timeout <= TICK {
+                        channels.notifier.wake();
+                    }
                 }
+                // Nothing waits for this event, so a short command reports its start with its exit.
+                let started = Event::Started { fence, pid: pid.as_raw_pid().cast_unsigned() };
+                if let Err(error) = channels.events.defer(&started, EVENTS_MAX) {
+                    log::debug!("cannot write to the node: {error}");
+                }
+                let verdict = supervise(start, pid, output, table, channels, &mut account);
+                if account.shared.is_configured() {
+                    channels.announce(Measurement::Usage(fence, account.usage));
+                }
+                verdict
             }
-            // Nothing waits for this event, so a short command reports its start with its exit.
-            let started = Event::Started { fence, pid: pid.as_raw_pid().cast_unsigned() };
-            if let Err(error) = channels.events.defer(&started, EVENTS_MAX) {
-                log::debug!("cannot write to the node: {error}");
+            Err(LaunchError::Impossible(error)) => Verdict::failed(error),
+            Err(LaunchError::Unfit(why)) => {
+                unfit = Some(why.clone());
+                Verdict::failed(why)
             }
-            let verdict = supervise(start, pid, output, table, channels, &mut account);
-            if account.shared.is_configured() {
-                channels.announce(Measurement::Usage(fence, account.usage));
-            }
-            verdict
-        }
-        Err(LaunchError::Impossible(error)) => Verdict::failed(error),
-        Err(LaunchError::Unfit(why)) => {
-            unfit = Some(why.clone());
-            Verdict::failed(why)
-        }
-    };
+        };
     drop(account);
-    channels.outputs.close(fence, Moment::now()).iter().for_each(|seen| channels.tell(seen));
+    channels.outputs.close(fence, Moment::now()).iter().for_each(|seen| channels.send_event(seen));
     let taken = {
         let mut table = table.lock();
         let taken = table.taken(fence);
         table.close(fence);
         taken
     };
-    channels.tell(&match unfit {
+    channels.send_event(&match unfit {
         Some(why) if taken.is_none() => Event::Unfit { fence, why },
         Some(_) | None => ended(fence, verdict, taken, start.timeout_ms.unwrap_or_default()),
     });
@@ -100,7 +100,7 @@ fn ended(fence: Fence, mut verdict: Verdict, taken: Option<KillReason>, timeout_
         Some(KillReason::TimedOut) => {
             verdict.completed = false;
             verdict.exit_code = verdict.exit_code.filter(|code| *code != EXIT_TRY_LATER);
-            verdict.error = Some(format!("{TIMED_OUT}{}", in_words(timeout_ms)));
+            verdict.error = Some(format!("{TIMED_OUT}{}", format_ms(timeout_ms)));
         }
         None => {}
     }
@@ -152,10 +152,10 @@ fn supervise(
 
 /// Lists the killed leftover processes in the verdict's error. The outcome does not change.
 fn add_leftovers(left: &Ended, fence: Fence, mut verdict: Verdict) -> Verdict {
-    if left.is_nobody() {
+    if left.is_empty() {
         return verdict;
     }
-    let what = left.in_words();
+    let what = left.describe();
     log::warn!("the command with fence {fence} has exited: {what}");
     let text = match &verdict.error {
         Some(error) => format!("{error}; {what}"),
@@ -175,10 +175,10 @@ fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left
         output.read();
     }
     // A command that is being started holds a copy of every descriptor for a moment.
-    if left.is_nobody() && output.pipes.are_open() {
+    if left.is_empty() && output.pipes.are_open() {
         output.step(None, Some(DRAIN_STEP));
     }
-    let mut orphans = if left.is_nobody() { 0 } else { table.sweep(Which::Of(fence)) };
+    let mut orphans = if left.is_empty() { 0 } else { table.sweep(OrphanFilter::Of(fence)) };
     loop {
         // The group id may have been reused by now, but a probe is harmless.
         let group_lives = test_kill_process_group(group).is_ok();
@@ -189,7 +189,7 @@ fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left
             log::debug!("fence {fence}: {orphans} orphans, group alive: {group_lives}");
             return;
         }
-        orphans = table.sweep(Which::Of(fence));
+        orphans = table.sweep(OrphanFilter::Of(fence));
         if output.pipes.are_open() {
             output.step(None, Some(DRAIN_STEP));
         } else if orphans > 0 {

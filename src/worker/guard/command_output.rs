@@ -48,7 +48,7 @@ impl OutputChannels {
 
     /// Sends an event, blocking if necessary. If the node is not reading, reports are delayed, but
     /// commands are still killed on time.
-    pub(super) fn tell(&self, event: &Event) {
+    pub(super) fn send_event(&self, event: &Event) {
         if self.events.send(event, EVENTS_MAX).is_err() {
             log::debug!("the pipe to the node is closed");
         }
@@ -67,7 +67,7 @@ impl End {
         Self { process, descriptor: pidfd_open(process, PidfdFlags::empty()).ok() }
     }
 
-    fn has_come(&self) -> bool {
+    fn is_reached(&self) -> bool {
         proc::has_exited(self.process)
     }
 }
@@ -107,7 +107,7 @@ impl Output<'_> {
             Err(error) => {
                 log::debug!("cannot poll a command: {error}");
                 std::thread::sleep(END_STEP);
-                return end.is_none_or(End::has_come);
+                return end.is_none_or(End::is_reached);
             }
         }
         let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
@@ -116,7 +116,7 @@ impl Output<'_> {
         if readable {
             self.read();
         }
-        ended || unwatched.is_some_and(End::has_come)
+        ended || unwatched.is_some_and(End::is_reached)
     }
 
     /// Returns whether a pipe is readable or closed.

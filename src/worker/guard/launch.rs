@@ -182,7 +182,7 @@ impl Launcher {
             user: user.as_ref(),
         };
         let Some(slot) = table.lock().pid_slot(start.fence) else { return Ok(None) };
-        Ok(Some((huge_pages::left_on(|| spawn(&plan, &slot))?, pipes)))
+        Ok(Some((huge_pages::with_original_setting(|| spawn(&plan, &slot))?, pipes)))
     }
 }
 

@@ -42,12 +42,12 @@ impl Ended {
         )
     }
 
-    pub(super) fn is_nobody(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Formats the note that is stored in the job's error.
-    pub(super) fn in_words(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let named = self.0.iter().take(NAMED_MAX).map(|(pid, name)| format!("{name} ({pid})"));
         let named: Vec<String> = named.collect();
         let others = match self.0.len() - named.len() {
@@ -72,10 +72,10 @@ pub(super) fn end_leftovers(
     let (mut ended, mut asked) = (Ended::default(), BTreeSet::new());
     let (ask_at, steps_end) = (Moment::now().after(LINGER), Moment::now().after(kill_after));
     loop {
-        let left = table.left_by(fence);
+        let left = table.leftover_roots(fence);
         let Some(first) = left.first().copied() else { return ended };
         let mut living = Ended::living(&left);
-        let mut look_at = Moment::now().after(POLL_INTERVAL);
+        let mut next_check_at = Moment::now().after(POLL_INTERVAL);
         let urgency = table.lock().urgency(fence);
         if urgency != Urgency::None {
             let is_new = |pid: &Pid| asked.insert(pid.as_raw_pid());
@@ -88,11 +88,11 @@ pub(super) fn end_leftovers(
             && table.lock().urgency(fence) == urgency
         {
             let now = Moment::now();
-            if urgency == Urgency::None && look_at <= now {
+            if urgency == Urgency::None && next_check_at <= now {
                 living = Ended::living(&left);
-                look_at = now.after(POLL_INTERVAL);
+                next_check_at = now.after(POLL_INTERVAL);
             }
-            let awaits_step = || now < steps_end && steps::is_running(&table.left_by(fence));
+            let awaits_step = || now < steps_end && steps::is_running(&table.leftover_roots(fence));
             if urgency == Urgency::None && ask_at <= now && !awaits_step() {
                 table.lock().ask(fence, now.after(LINGER_GRACE));
             }
@@ -114,8 +114,8 @@ mod tests {
     #[test]
     fn long_process_list_is_truncated() {
         let ended = |count| Ended((1..=count).map(|pid| (pid, "tee".into())).collect_map());
-        assert_eq!(ended(1).in_words(), "ended 1 process that it left behind: tee (1)");
-        let many = ended(10).in_words();
+        assert_eq!(ended(1).describe(), "ended 1 process that it left behind: tee (1)");
+        let many = ended(10).describe();
         assert!(
             many.starts_with("ended 10 processes that it left behind: tee (1), tee (2)"),
             "{many}"

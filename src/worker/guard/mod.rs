@@ -45,7 +45,7 @@ use crate::worker::guard::environment::Surroundings;
 use crate::worker::guard::launch::Launcher;
 use crate::worker::guard::meter::Meters;
 use crate::worker::guard::output_buffers::Outputs;
-use crate::worker::guard::process_table::{KillReason, Shared, Which};
+use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
 use crate::worker::guard::thread_pool::ThreadPool;
 use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, wakeup_channel};
 use crate::worker::guard_protocol::{AnyOrder, Configure, Event, Frames, Look, Order, Start};
@@ -218,7 +218,7 @@ impl Guard {
                         self.table.take_unleased(KillReason::Ordered);
                     }
                     Order::Lease { until } => self.renew(until),
-                    Order::Look(look) => self.look(look),
+                    Order::Look(look) => self.serve_read(look),
                     Order::Stop => return Ok(()),
                 }
             }
@@ -246,7 +246,7 @@ impl Guard {
         let stop_at = self.table.expire_leases(self.lease_end, now);
         if self.tick_at.is_some_and(|at| at <= now) {
             self.events.flush();
-            self.table.sweep(Which::Ownerless);
+            self.table.sweep(OrphanFilter::Ownerless);
             self.outputs.sweep(now);
             let has_commands = !self.table.lock().is_empty();
             let is_busy = has_commands || !self.outputs.is_empty() || proc::has_children();
@@ -273,8 +273,8 @@ impl Guard {
 
     /// Responds to an output read, now or when output arrives. If the node reads too slowly, the
     /// response is dropped and the node retries.
-    fn look(&self, look: Look) {
-        if let Some(seen) = self.outputs.look(look, Moment::now()) {
+    fn serve_read(&self, look: Look) {
+        if let Some(seen) = self.outputs.serve_read(look, Moment::now()) {
             // Reserve half of the queue for command and lease events.
             self.offer(&seen, EVENTS_MAX / 2);
         }
@@ -336,7 +336,7 @@ impl Guard {
         self.table.lock().is_closing = true;
         loop {
             let commands = self.table.take_all(KillReason::Ordered);
-            let orphans = self.table.sweep(Which::All);
+            let orphans = self.table.sweep(OrphanFilter::All);
             if commands == 0 && orphans == 0 && self.table.lock().threads == 0 {
                 return;
             }

@@ -146,7 +146,7 @@ impl Printed {
 
     /// Serves or queues a read. Returns a response, if one is ready. The response is for this read
     /// or for an evicted older read.
-    fn look(&mut self, look: Look, now: Moment) -> Option<Event> {
+    fn serve_read(&mut self, look: Look, now: Moment) -> Option<Event> {
         self.was_seen = true;
         if self.over || look.from < self.ring.end || look.until <= now {
             return Some(self.seen(&look));
@@ -231,12 +231,12 @@ impl Outputs {
     }
 
     /// Serves a read, or queues it until there is output.
-    pub(in crate::worker) fn look(&self, look: Look, now: Moment) -> Option<Event> {
+    pub(in crate::worker) fn serve_read(&self, look: Look, now: Moment) -> Option<Event> {
         let unknown = Some(Event::Seen { ticket: look.ticket, piece: None });
         let sink = self.lock().by_fence.get(&look.fence).cloned();
         let Some(sink) = sink else { return unknown };
         let mut printed = sink.lock();
-        if printed.job != look.job { unknown } else { printed.look(look, now) }
+        if printed.job != look.job { unknown } else { printed.serve_read(look, now) }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -325,18 +325,18 @@ mod tests {
     fn read_waits_for_output_or_exit() {
         let outputs = Outputs::default();
         let sink = outputs.open(Fence(1), JOB, 2);
-        assert_eq!(outputs.look(look(1, 0), Moment(0)), None);
+        assert_eq!(outputs.serve_read(look(1, 0), Moment(0)), None);
         assert_eq!(piece(sink.push(b"abc").pop()), (1, 0, Bytes::from_static(b"abc"), false));
         assert!(sink.push(b"d").is_empty(), "nobody waits");
-        let seen = piece(outputs.look(look(2, 1), Moment(0)));
+        let seen = piece(outputs.serve_read(look(2, 1), Moment(0)));
         assert_eq!(seen, (2, 1, Bytes::from_static(b"bcd"), false));
-        assert_eq!(outputs.look(look(3, 4), Moment(0)), None);
+        assert_eq!(outputs.serve_read(look(3, 4), Moment(0)), None);
         assert_eq!(piece(outputs.close(Fence(1), Moment(0)).pop()), (3, 4, Bytes::new(), true));
-        let late = piece(outputs.look(look(4, 2), Moment(0)));
+        let late = piece(outputs.serve_read(look(4, 2), Moment(0)));
         assert_eq!(late, (4, 2, Bytes::from_static(b"cd"), true), "its end is kept for a while");
         outputs.sweep(Moment(0).after(LINGER));
         let gone = Event::Seen { ticket: 5, piece: None };
-        assert_eq!(outputs.look(look(5, 2), Moment(0)), Some(gone));
+        assert_eq!(outputs.serve_read(look(5, 2), Moment(0)), Some(gone));
     }
 
     #[test]
@@ -345,9 +345,9 @@ mod tests {
         outputs.open(Fence(1), JOB, 1).push(b"abc");
         let unknown = Event::Seen { ticket: 1, piece: None };
         let other = Look { job: JobId([8; 16]), ..look(1, 0) };
-        assert_eq!(outputs.look(other, Moment(0)), Some(unknown.clone()));
+        assert_eq!(outputs.serve_read(other, Moment(0)), Some(unknown.clone()));
         assert!(outputs.close(Fence(1), Moment(0)).is_empty());
-        assert_eq!(outputs.look(look(1, 0), Moment(0)), Some(unknown));
+        assert_eq!(outputs.serve_read(look(1, 0), Moment(0)), Some(unknown));
         assert!(outputs.lock().by_fence.is_empty());
     }
 
@@ -356,15 +356,15 @@ mod tests {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1);
         for ticket in 0..PENDING_READS_MAX as u64 {
-            assert_eq!(outputs.look(look(ticket, 0), Moment(0)), None);
+            assert_eq!(outputs.serve_read(look(ticket, 0), Moment(0)), None);
         }
-        assert_eq!(piece(outputs.look(look(999, 0), Moment(0))), (0, 0, Bytes::new(), false));
+        assert_eq!(piece(outputs.serve_read(look(999, 0), Moment(0))), (0, 0, Bytes::new(), false));
         let late = Look { until: Moment(2000), ..look(1000, 0) };
-        assert_eq!(outputs.look(late, Moment(1000)), None, "the others have given up");
+        assert_eq!(outputs.serve_read(late, Moment(1000)), None, "the others have given up");
         assert_eq!(outputs.close(Fence(1), Moment(0)).len(), 1);
         for fence in 2..100 {
             outputs.open(Fence(fence), JOB, 1);
-            outputs.look(Look { fence: Fence(fence), ..look(1, 0) }, Moment(0));
+            outputs.serve_read(Look { fence: Fence(fence), ..look(1, 0) }, Moment(0));
             outputs.close(Fence(fence), Moment(0));
         }
         assert_eq!(outputs.lock().by_fence.len(), ENDED_MAX);

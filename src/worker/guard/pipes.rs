@@ -69,7 +69,7 @@ impl Pipes {
 
     /// Reads once from each pipe. Returns whether any bytes were read.
     fn gather(&mut self, gathered: &mut [Vec<u8>; 2]) -> bool {
-        let mut has_come = false;
+        let mut is_reached = false;
         for (reader, bytes) in self.readers.iter_mut().zip(gathered) {
             let Some(pipe) = reader.as_ref() else { continue };
             self.chunk.clear();
@@ -77,7 +77,7 @@ impl Pipes {
                 Ok(0) => *reader = None,
                 Ok(_) => {
                     bytes.extend_from_slice(&self.chunk);
-                    has_come = true;
+                    is_reached = true;
                 }
                 Err(Errno::AGAIN) => {}
                 Err(error) => {
@@ -86,7 +86,7 @@ impl Pipes {
                 }
             }
         }
-        has_come
+        is_reached
     }
 }
 

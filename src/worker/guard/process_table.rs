@@ -34,7 +34,7 @@ impl Shared {
 
     /// Kills orphans. See [`ProcessTable::sweep`]. List the children before taking the lock.
     /// Listing is slow with hundreds of commands, and the guard must stay responsive.
-    pub(super) fn sweep(&self, which: Which) -> usize {
+    pub(super) fn sweep(&self, which: OrphanFilter) -> usize {
         let children = proc::children();
         self.lock().sweep(which, &children)
     }
@@ -42,9 +42,9 @@ impl Shared {
     /// Returns the roots of a command's leftover process trees. The command's first process must
     /// have exited. By then, those roots are children of the guard. Only the thread that started
     /// the command may call this.
-    pub(super) fn left_by(&self, fence: Fence) -> Vec<Pid> {
+    pub(super) fn leftover_roots(&self, fence: Fence) -> Vec<Pid> {
         let children = proc::adopted_and_own_children();
-        self.lock().left_by(fence, &children)
+        self.lock().leftover_roots(fence, &children)
     }
 
     /// Sends `SIGTERM` to processes that have left the command's group. [`ProcessTable::ask`] does
@@ -58,14 +58,14 @@ impl Shared {
     /// Kills all commands and orphans immediately. Returns the number of commands.
     pub(super) fn take_all(&self, why: KillReason) -> usize {
         let count = self.take_each(why, |_| true, Command::kill);
-        self.sweep(Which::All);
+        self.sweep(OrphanFilter::All);
         count
     }
 
     /// Like [`Shared::take_all`], but spares the leased commands and their orphans.
     pub(super) fn take_unleased(&self, why: KillReason) -> usize {
         let count = self.take_each(why, |command| command.overtime().is_none(), Command::kill);
-        self.sweep(Which::Unleased);
+        self.sweep(OrphanFilter::Unleased);
         count
     }
 
@@ -199,7 +199,7 @@ impl Process {
 
 /// Which orphans to kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::worker) enum Which {
+pub(in crate::worker) enum OrphanFilter {
     All,
     /// All orphans except those that may belong to a leased command.
     Unleased,
@@ -455,14 +455,14 @@ impl ProcessTable {
     ///
     /// The sweep skips any pid in `children` that is no longer a child. Returns the number of live
     /// orphans. The next sweep finds the children of these orphans.
-    fn sweep(&mut self, which: Which, children: &[Pid]) -> usize {
+    fn sweep(&mut self, which: OrphanFilter, children: &[Pid]) -> usize {
         let starting = self.is_starting();
         let orphans = self.orphans(children);
         let selected = orphans.iter().filter(|(pid, _)| self.is_selected(which, *pid, starting));
         selected.map(|(pid, stat)| signal_orphan(*pid, *stat, Signal::KILL)).count()
     }
 
-    fn left_by(&mut self, fence: Fence, children: &[Pid]) -> Vec<Pid> {
+    fn leftover_roots(&mut self, fence: Fence, children: &[Pid]) -> Vec<Pid> {
         let Some(command) = self.commands.get_mut(&fence) else { return Vec::new() };
         if let Process::Running(pid) = command.process {
             command.process = Process::Ended(pid);
@@ -538,17 +538,17 @@ impl ProcessTable {
         })
     }
 
-    fn is_selected(&self, which: Which, pid: Pid, starting: bool) -> bool {
+    fn is_selected(&self, which: OrphanFilter, pid: Pid, starting: bool) -> bool {
         match which {
-            Which::All => true,
-            Which::Unleased => match proc::fence_of(pid) {
+            OrphanFilter::All => true,
+            OrphanFilter::Unleased => match proc::fence_of(pid) {
                 Some(fence) => self.commands.get(&fence).and_then(Command::overtime).is_none(),
                 None => self.commands.values().all(|command| command.overtime().is_none()),
             },
-            Which::Of(fence) => proc::fence_of(pid) == Some(fence),
+            OrphanFilter::Of(fence) => proc::fence_of(pid) == Some(fence),
             // A child between fork and exec still looks like the guard, and is not an orphan.
-            Which::Ownerless if starting => false,
-            Which::Ownerless => match proc::fence_of(pid) {
+            OrphanFilter::Ownerless if starting => false,
+            OrphanFilter::Ownerless => match proc::fence_of(pid) {
                 Some(fence) => !self.commands.contains_key(&fence),
                 None => self.commands.is_empty(),
             },

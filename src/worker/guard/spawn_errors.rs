@@ -26,7 +26,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The errors that mean "not found". Using a whole shell command line as the program name can cause
 /// `ENAMETOOLONG`.
-const NOWHERE: [Errno; 3] = [Errno::ENOENT, Errno::ENOTDIR, Errno::ENAMETOOLONG];
+const NOT_FOUND_ERRORS: [Errno; 3] = [Errno::ENOENT, Errno::ENOTDIR, Errno::ENAMETOOLONG];
 
 /// The locations to search for a command's program.
 #[derive(Clone, Copy, Debug)]
@@ -44,12 +44,12 @@ pub(super) fn explain(error: &io::Error, argv: &[String], place: Place<'_>) -> O
     let program = argv.first()?;
     let errno = Errno::from_raw(error.raw_os_error()?);
     if place.runs_as_other_user {
-        return suggestion(program, argv).filter(|_| NOWHERE.contains(&errno));
+        return suggestion(program, argv).filter(|_| NOT_FOUND_ERRORS.contains(&errno));
     }
     match (errno, place.find(program)) {
         // The file exists, so its interpreter or loader is missing.
         (Errno::ENOENT, Some(file)) => missing_interpreter(&file),
-        (errno, None) if NOWHERE.contains(&errno) => {
+        (errno, None) if NOT_FOUND_ERRORS.contains(&errno) => {
             Some(suggestion(program, argv).unwrap_or_else(|| place.not_found_message(program)))
         }
         (Errno::ENOEXEC, Some(file)) => Some(no_program(&file)),
@@ -175,7 +175,7 @@ mod tests {
         }
 
         /// Runs a command in this directory, and returns the explanation of its failure.
-        fn told(&self, words: &[&str]) -> String {
+        fn explain_failure(&self, words: &[&str]) -> String {
             let argv: Vec<String> = words.iter().map(ToString::to_string).collect();
             let mut command = std::process::Command::new(words[0]);
             command.args(&words[1..]).current_dir(&self.0);
@@ -215,7 +215,7 @@ mod tests {
             0o755,
         );
         let here = folder.0.display();
-        for (words, told) in [
+        for (words, expected) in [
             (
                 &["echo one && echo two"][..],
                 "to run a shell command line, use: sh -c 'echo one && echo two'".into(),
@@ -248,7 +248,7 @@ mod tests {
             (&["./foreign"], "it was built for another architecture".into()),
             (&["./"], "it is a directory".into()),
         ] {
-            assert_eq!(folder.told(words), told, "{words:?}");
+            assert_eq!(folder.explain_failure(words), expected, "{words:?}");
         }
     }
 }

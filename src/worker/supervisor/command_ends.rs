@@ -7,12 +7,12 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, JobId};
 use crate::worker::clock::Moment;
 use crate::worker::guard_protocol::Event;
-use crate::worker::supervisor::signalled_commands::PATIENCE;
+use crate::worker::supervisor::signalled_commands::STOP_SIGNAL_WAIT;
 use crate::worker::supervisor::{Attempt, NO_LEASE, Stage, Supervisor};
 
 impl Supervisor {
     pub(super) fn handle_guard_event(&mut self, event: Event, now: Moment) {
-        self.guard.heard();
+        self.guard.record_response();
         match event {
             Event::Started { fence, pid } => {
                 self.fitness.began();
@@ -42,7 +42,7 @@ impl Supervisor {
             self.attempts.remove(&fence);
             self.protocol.ended(fence, verdict, now);
         } else if matches!(attempt.stage, Stage::Running) {
-            attempt.stage = Stage::Signalled(verdict, now.after(PATIENCE));
+            attempt.stage = Stage::Signalled(verdict, now.after(STOP_SIGNAL_WAIT));
         } else {
             self.return_interrupted(fence, Some(verdict));
         }

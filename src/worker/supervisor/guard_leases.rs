@@ -19,7 +19,7 @@ impl Attempt {
     }
 
     /// Returns whether the command must end with the worker's lease.
-    fn is_lapsing(&self) -> bool {
+    fn ends_with_worker_lease(&self) -> bool {
         self.is_ending() && self.overtime().is_none()
     }
 }
@@ -69,10 +69,10 @@ impl Supervisor {
 
     pub(super) fn watch_guard(&mut self, now: Moment) {
         self.kill_commands(|it| it.is_ending() && it.overdue_at.is_some_and(|at| at <= now));
-        let is_lapsing = || self.attempts.values().any(Attempt::is_lapsing);
-        self.lapse_deadline = self.lapse_deadline.filter(|_| is_lapsing());
+        let ends_with_worker_lease = || self.attempts.values().any(Attempt::ends_with_worker_lease);
+        self.lapse_deadline = self.lapse_deadline.filter(|_| ends_with_worker_lease());
         if self.lapse_deadline.take_if(|end| *end <= now).is_some() {
-            self.enforce(Attempt::is_lapsing, now);
+            self.enforce(Attempt::ends_with_worker_lease, now);
         }
         let is_ending = || self.attempts.values().any(Attempt::is_ending);
         match self.guard.due(self.attempts.is_empty(), is_ending, now) {

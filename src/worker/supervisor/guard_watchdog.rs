@@ -45,7 +45,7 @@ enum State {
     Up {
         ask_at: Moment,
         unanswered: u32,
-        has_spoken: bool,
+        has_responded: bool,
     },
     /// The worker has killed the guard and is waiting for it to exit.
     Killed,
@@ -72,17 +72,17 @@ impl GuardWatchdog {
     }
 
     pub(in crate::worker) fn started(&mut self, now: Moment) {
-        self.state = State::Up { ask_at: now, unanswered: 0, has_spoken: false };
+        self.state = State::Up { ask_at: now, unanswered: 0, has_responded: false };
         self.since = Some(now);
     }
 
-    pub(in crate::worker) fn heard(&mut self) {
-        if let State::Up { ask_at, unanswered, has_spoken } = &mut self.state {
+    pub(in crate::worker) fn record_response(&mut self) {
+        if let State::Up { ask_at, unanswered, has_responded } = &mut self.state {
             // A stalled guard has missed renewals, and needs the lease before any new command.
             if *unanswered > UNANSWERED_MAX {
                 *ask_at = Moment(0);
             }
-            (*unanswered, *has_spoken) = (0, true);
+            (*unanswered, *has_responded) = (0, true);
         }
     }
 
@@ -133,7 +133,7 @@ impl GuardWatchdog {
 
     pub(in crate::worker) fn wake_at(&self, is_idle: bool) -> Option<Moment> {
         match self.state {
-            State::Up { ask_at, unanswered: 0, has_spoken: true } if is_idle => {
+            State::Up { ask_at, unanswered: 0, has_responded: true } if is_idle => {
                 Some(ask_at.after(IDLE_PING_INTERVAL.saturating_sub(PING_INTERVAL)))
             }
             State::Up { ask_at: at, .. } | State::Down { retry_at: at } => Some(at),
@@ -160,8 +160,8 @@ impl GuardWatchdog {
     }
 
     /// Returns whether guards have died repeatedly and no guard is responding now.
-    pub(super) fn keeps_dying(&self) -> bool {
-        self.deaths >= DEATHS_MAX && !matches!(self.state, State::Up { has_spoken: true, .. })
+    pub(super) fn is_crash_looping(&self) -> bool {
+        self.deaths >= DEATHS_MAX && !matches!(self.state, State::Up { has_responded: true, .. })
     }
 }
 
@@ -172,10 +172,10 @@ mod tests {
     #[test]
     fn idle_guard_is_pinged_only_when_a_renewal_is_missing_or_unanswered() {
         let mut watchdog = GuardWatchdog::new(1, Moment(0));
-        watchdog.heard();
+        watchdog.record_response();
         watchdog.renewed(Moment(1000));
         assert_eq!(watchdog.wake_at(true), Some(Moment(1400)), "unanswered");
-        watchdog.heard();
+        watchdog.record_response();
         assert_eq!(watchdog.wake_at(false), Some(Moment(1400)), "busy");
         assert_eq!(watchdog.due(true, || false, Moment(2999)), None);
         assert_eq!(watchdog.due(true, || false, Moment(3000)), Some(Due::Ask));

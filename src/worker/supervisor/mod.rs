@@ -192,7 +192,7 @@ impl Supervisor {
                 "no leader acknowledged this worker's last shutdown: reporting {} saved results",
                 left.count()
             );
-            protocol.inherit(left.leavers(), left.into_reports());
+            protocol.inherit(left.deregistering(), left.into_reports());
         }
         Self {
             protocol,
@@ -221,7 +221,7 @@ impl Supervisor {
 
     pub(crate) fn handle_input(&mut self, input: Input, now: Moment) {
         match input {
-            Input::Answer(ask, answer) => self.protocol.heard(ask, answer, now),
+            Input::Answer(ask, answer) => self.protocol.on_response(ask, answer, now),
             Input::Notice(notice) => self.follow(notice, now),
             Input::Guard(event) => self.handle_guard_event(event, now),
             Input::Measured(fence, usage) => self.protocol.measured(fence, usage),
@@ -275,10 +275,10 @@ impl Supervisor {
 
     /// Returns the final report once the worker has stopped. The guard must also have exited or
     /// timed out.
-    pub(crate) fn ended_with(&self) -> Option<StopReport> {
+    pub(crate) fn stop_report(&self) -> Option<StopReport> {
         let has_guard = self.guard.is_up() || self.guard.is_killed();
         self.closing.filter(|end| !has_guard || *end <= self.stepped)?;
-        self.protocol.ended_with()
+        self.protocol.stop_report()
     }
 
     pub(crate) fn incarnation(&self) -> Incarnation {
@@ -328,7 +328,7 @@ impl Supervisor {
     /// step.
     fn follow_protocol(&mut self, now: Moment) -> bool {
         let is_unable = self.stop.is_some()
-            || self.guard.keeps_dying()
+            || self.guard.is_crash_looping()
             || self.fitness.is_unfit()
             || (self.guard.is_slow() && self.must_spare_guard(now));
         self.trials.handle_timers(now, |fence| self.attempts.contains_key(&fence));

@@ -21,22 +21,22 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 /// Minimum and maximum duration of the isolation. The isolation lasts 1.5 times as long as the
 /// longest attempt that ended in a worker's death.
-pub(crate) const APART_MIN: Duration = Duration::from_secs(5);
-const APART_MAX: Duration = Duration::from_secs(60);
+pub(crate) const ISOLATION_MIN: Duration = Duration::from_secs(5);
+const ISOLATION_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::worker) struct Probation {
     pub(in crate::worker) fence: Fence,
     begins_at: Moment,
-    apart: Duration,
+    isolation: Duration,
     /// When other jobs may start again. `None` until this job has started.
     until: Option<Moment>,
 }
 
 impl Probation {
     /// Puts a job on probation if enough workers have died while running it. The job starts at
-    /// least `APART_MIN` after the worker's previous job started (`last_begun`). The previous job
-    /// can then be ruled out as the cause of a crash.
+    /// least `ISOLATION_MIN` after the worker's previous job started (`last_begun`). The previous
+    /// job can then be ruled out as the cause of a crash.
     pub(in crate::worker) fn of(
         fence: Fence,
         deaths: Deaths,
@@ -44,9 +44,9 @@ impl Probation {
         now: Moment,
     ) -> Option<Self> {
         let lived = Duration::from_millis(deaths.longest_ms);
-        let apart = lived.saturating_add(lived / 2).clamp(APART_MIN, APART_MAX);
-        let begins_at = now.after(PAUSE).max(last_begun.after(APART_MIN));
-        let probation = Self { fence, begins_at, apart, until: None };
+        let isolation = lived.saturating_add(lived / 2).clamp(ISOLATION_MIN, ISOLATION_MAX);
+        let begins_at = now.after(PAUSE).max(last_begun.after(ISOLATION_MIN));
+        let probation = Self { fence, begins_at, isolation, until: None };
         (deaths.count >= DEATHS_MIN).then_some(probation)
     }
 
@@ -56,7 +56,7 @@ impl Probation {
     }
 
     pub(in crate::worker) fn begin(&mut self, now: Moment) {
-        self.until = Some(now.after(self.apart));
+        self.until = Some(now.after(self.isolation));
     }
 
     fn has_begun(&self) -> bool {
@@ -126,10 +126,10 @@ mod tests {
         assert_eq!(trials.suspects(all()), all(), "it had not begun");
         trials.now.as_mut().unwrap().begin(Moment(0));
         assert_eq!(trials.suspects(all()), [job(1)]);
-        trials.handle_timers(Moment(0).after(APART_MIN), |_| true);
+        trials.handle_timers(Moment(0).after(ISOLATION_MIN), |_| true);
         assert_eq!(trials.suspects(all()), [job(2), job(3)]);
         assert_eq!(trials.suspects(vec![job(1)]), [job(1)], "there was nobody else");
-        trials.handle_timers(Moment(0).after(APART_MIN), |_| false);
+        trials.handle_timers(Moment(0).after(ISOLATION_MIN), |_| false);
         assert_eq!(trials.suspects(all()), all(), "it has ended, and another has its place");
     }
 
@@ -140,18 +140,22 @@ mod tests {
             Probation::of(Fence(1), Deaths { count, longest_ms }, Moment(last_begun), now)
         };
         assert_eq!((of(0, 0, 0), of(1, 60_000, 0)), (None, None));
-        for (lived, apart) in [(100, 5_000), (20_000, 30_000), (3_600_000, 60_000)] {
+        for (lived, isolation) in [(100, 5_000), (20_000, 30_000), (3_600_000, 60_000)] {
             let mut probation = of(2, lived, 0).unwrap();
             let due = now.after(PAUSE);
             assert_eq!((probation.wake_at(), probation.is_due(now)), (due, false));
             assert!(probation.is_due(due));
             probation.begin(due);
             assert!(!probation.is_due(due), "it begins once");
-            let end = Moment(due.0 + apart);
+            let end = Moment(due.0 + isolation);
             assert_eq!((probation.wake_at(), probation.is_over(Moment(end.0 - 1))), (end, false));
             assert!(probation.is_over(end));
         }
         let behind = of(2, 0, now.0).unwrap();
-        assert_eq!(behind.wake_at(), now.after(APART_MIN), "one that has just begun comes first");
+        assert_eq!(
+            behind.wake_at(),
+            now.after(ISOLATION_MIN),
+            "one that has just begun comes first"
+        );
     }
 }

@@ -21,7 +21,7 @@ use crate::types::Incarnation;
 const NAME: &str = "worker";
 
 /// The temporary name during a write.
-const ASIDE: &str = "worker.tmp";
+const TEMPORARY_NAME: &str = "worker.tmp";
 
 /// The format version. A file with an unknown version is ignored.
 const FORMAT: u32 = 1;
@@ -50,11 +50,11 @@ pub(crate) struct SavedReports {
 impl SavedReports {
     /// Returns `None` if there is nothing to save.
     pub(in crate::worker) fn new(
-        leavers: &[Incarnation],
+        deregistering: &[Incarnation],
         reports: Vec<StatusUpdate>,
         returns: Vec<AttemptReport>,
     ) -> Option<Self> {
-        let mut newest = leavers.iter().rev().copied();
+        let mut newest = deregistering.iter().rev().copied();
         let (incarnation, former) = (newest.next(), newest.next());
         let is_empty = incarnation.is_none() && reports.is_empty() && returns.is_empty();
         (!is_empty).then_some(Self { format: FORMAT, incarnation, former, reports, returns })
@@ -69,7 +69,7 @@ impl SavedReports {
     }
 
     /// Returns the incarnations that must send a leave request, oldest first.
-    pub(super) fn leavers(&self) -> Vec<Incarnation> {
+    pub(super) fn deregistering(&self) -> Vec<Incarnation> {
         self.former.into_iter().chain(self.incarnation).collect()
     }
 }
@@ -83,11 +83,11 @@ pub(in crate::worker) fn write(dir: &Path, parting: &SavedReports) -> io::Result
         .create(true)
         .truncate(true)
         .mode(0o600)
-        .open(dir.join(ASIDE))?;
+        .open(dir.join(TEMPORARY_NAME))?;
     file.write_all(&crc32fast::hash(&body).to_le_bytes())?;
     file.write_all(&body)?;
     file.sync_all()?;
-    fs::rename(dir.join(ASIDE), dir.join(NAME))?;
+    fs::rename(dir.join(TEMPORARY_NAME), dir.join(NAME))?;
     File::open(dir)?.sync_all()
 }
 

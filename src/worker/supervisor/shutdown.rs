@@ -18,7 +18,7 @@ const RELEASE_PART: u32 = 10;
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long commands may take to exit after `SIGKILL`.
-const GONE_TIME: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The worker waits this long for the guard to exit. It then kills the guard and waits equally long
 /// again. Each wait is slightly longer than the guard should need. Processes that survive both
@@ -55,7 +55,7 @@ impl Supervisor {
         }
         let stop = Stop { began: now, grace, is_strict: self.source == Source::Replica };
         let last_kill = self.attempts.values().map(|it| stop.signals(it.kill_after()).1).max();
-        self.protocol.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(GONE_TIME));
+        self.protocol.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(EXIT_TIMEOUT));
         self.stop = Some(stop);
     }
 
@@ -65,7 +65,7 @@ impl Supervisor {
         if self.stop.is_none() {
             return;
         }
-        let current = Some((self.protocol.unparted(), self.protocol.unreported_fences()));
+        let current = Some((self.protocol.still_registered(), self.protocol.unreported_fences()));
         if self.saved != current {
             self.saved = current;
             self.actions.push(Action::Keep(self.parting()));
@@ -109,7 +109,7 @@ impl Supervisor {
     /// Stops the guard once the protocol has stopped.
     pub(super) fn close(&mut self, now: Moment) {
         match self.closing {
-            None if self.protocol.ended_with().is_some() => {
+            None if self.protocol.stop_report().is_some() => {
                 let parting = self.parting();
                 if let Some(parting) = parting.as_ref().filter(|_| self.stop.is_some()) {
                     let count = parting.count();
@@ -128,7 +128,11 @@ impl Supervisor {
 
     fn parting(&self) -> Option<SavedReports> {
         let protocol = &self.protocol;
-        SavedReports::new(&protocol.unparted(), protocol.unreported(), protocol.unreturned())
+        SavedReports::new(
+            &protocol.still_registered(),
+            protocol.unreported(),
+            protocol.unreturned(),
+        )
     }
 }
 

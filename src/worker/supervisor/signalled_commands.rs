@@ -7,7 +7,7 @@ use crate::worker::clock::Moment;
 
 /// After a signal kills a command, the worker waits this long for the node's own stop signal. Both
 /// signals are sent within milliseconds, but a host is busy during shutdown.
-pub(in crate::worker) const PATIENCE: Duration = Duration::from_millis(500);
+pub(in crate::worker) const STOP_SIGNAL_WAIT: Duration = Duration::from_millis(500);
 
 /// The stop signals: `SIGHUP`, `SIGINT`, `SIGTERM`.
 const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
@@ -32,7 +32,8 @@ impl Signalled {
     /// should not count as a failure. If the guard was signalled, any failure may be due to the
     /// shutdown. A command can catch the signal and exit with any code.
     pub(super) fn explains(&self, verdict: &Verdict, stopping: bool, now: Moment) -> bool {
-        let with_the_guard = self.guard_at.is_some_and(|at| stopping || now.since(at) < PATIENCE);
+        let with_the_guard =
+            self.guard_at.is_some_and(|at| stopping || now.since(at) < STOP_SIGNAL_WAIT);
         // The guard also signals commands that time out, so their exits can look the same.
         let is_late = verdict.error.as_ref().is_some_and(|error| error.starts_with(TIMED_OUT));
         !verdict.completed && !is_late && (was_asked_to_end(verdict) || with_the_guard)
@@ -101,7 +102,7 @@ mod tests {
         assert!(!signalled.explains(&tidied, true, now));
         signalled.guard(now);
         assert!(signalled.explains(&tidied, false, now));
-        let later = now.after(PATIENCE);
+        let later = now.after(STOP_SIGNAL_WAIT);
         assert!(!signalled.explains(&tidied, false, later), "the node was not meant");
         assert!(signalled.explains(&tidied, true, later));
         assert!(!signalled.explains(&failed(Some(143), "timed out after 2s"), true, now));

@@ -215,9 +215,9 @@ fn incarnation_that_registers_during_a_shutdown_is_saved() {
     let mut worker = with_leases(Source::Replica, &[LEASE]);
     let first = worker.incarnation();
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
-    assert_eq!(save(&mut worker, 1).unwrap().leavers(), [first]);
+    assert_eq!(save(&mut worker, 1).unwrap().deregistering(), [first]);
     // The worker's lease expires, and the leased command needs a new incarnation.
-    assert_eq!(save(&mut worker, 2500).unwrap().leavers(), [first, worker.incarnation()]);
+    assert_eq!(save(&mut worker, 2500).unwrap().deregistering(), [first, worker.incarnation()]);
     assert_ne!(worker.incarnation(), first);
     assert_eq!(save(&mut worker, 2501), None);
 }

@@ -190,7 +190,7 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
-        self.told_read(self.send_read(read, consistency), consistency)
+        self.convert_read_result(self.send_read(read, consistency), consistency)
     }
 
     /// Like [`Session::read`], but returns `None` if the node is too old for the request.
@@ -203,7 +203,7 @@ impl Session {
             Err(Error::Refused { refusal, .. }) if refusal.code == Code::FailedPrecondition => {
                 Ok(None)
             }
-            answer => self.told_read(answer, consistency).map(|(reply, _)| Some(reply)),
+            answer => self.convert_read_result(answer, consistency).map(|(reply, _)| Some(reply)),
         }
     }
 
@@ -224,13 +224,13 @@ impl Session {
         self.client.read(read, consistency, options).map(|(reply, index)| (reply, Some(index)))
     }
 
-    fn told_read<T>(
+    fn convert_read_result<T>(
         &self,
         answer: Result<T, Error>,
         consistency: Option<Consistency>,
     ) -> Result<T, Failure> {
-        let told = self.told(answer, Effect::Reads);
-        told.map_err(|failure| match consistency.unwrap_or(Consistency::Linearizable) {
+        let converted = self.told(answer, Effect::Reads);
+        converted.map_err(|failure| match consistency.unwrap_or(Consistency::Linearizable) {
             Consistency::MinIndex(index) | Consistency::AtIndex(index)
                 if failure.exit == Exit::Unreachable =>
             {
@@ -409,7 +409,7 @@ impl Session {
     }
 
     /// Prints the problems that may explain why work is waiting. Failures are ignored.
-    pub(in crate::cli) fn narrate_problems(&self) {
+    pub(in crate::cli) fn print_problems(&self) {
         let findings = self.health(Some(PROBLEMS_TIME)).map(|it| it.findings).unwrap_or_default();
         let may_block = |it: &&Finding| it.is_problem && it.kind != kinds::UNREACHABLE;
         for finding in findings.iter().filter(may_block) {

@@ -10,7 +10,7 @@ impl WorkerProtocol {
         self
     }
 
-    fn gave_back(&mut self, fence: Fence) {
+    fn record_release(&mut self, fence: Fence) {
         self.interrupted(fence, Interruption::WorkerStopped, None);
     }
 }
@@ -20,7 +20,7 @@ fn crowded() -> WorkerProtocol {
     let (mut protocol, reserve) = working(&[7, 8]);
     protocol.profile.slots = 2;
     protocol = protocol.with_commands();
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(9)])), at(100));
+    protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(9)])), at(100));
     protocol
 }
 
@@ -37,12 +37,12 @@ fn job_beyond_the_slots_waits_until_a_cancelled_one_has_ended() {
     let Some((_, Request::Heartbeat { held, .. })) = find(&orders, "HEARTBEAT") else { panic!() };
     assert_eq!(held.len(), 3, "with the one that waits");
     let (ask, _) = find(&orders, "HEARTBEAT").unwrap();
-    protocol.heard(ask, Ok(news(Intake::Open, &[(7, Some(Status::Cancelled))])), at(101));
+    protocol.on_response(ask, Ok(ack_with(Intake::Open, &[(7, Some(Status::Cancelled))])), at(101));
     let orders = protocol.step(at(101));
     assert!(orders.contains(&Order::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
     assert_eq!(starts(&orders), 0, "its command still ends");
     assert!(find(&orders, "RELEASE_JOBS").is_none(), "it has not stopped yet");
-    protocol.gave_back(Fence(7));
+    protocol.record_release(Fence(7));
     let orders = protocol.step(at(1500));
     assert_eq!(starts(&orders), 1, "{orders:?}");
     assert!(find(&orders, "RELEASE_JOBS").is_some(), "the stop is confirmed");
@@ -53,9 +53,9 @@ fn job_that_is_cancelled_while_it_waits_for_a_place_is_not_begun() {
     let mut protocol = crowded();
     let (ask, _) = find(&protocol.step(at(100)), "HEARTBEAT").unwrap();
     let both = [(8, Some(Status::Cancelled)), (9, Some(Status::Cancelled))];
-    protocol.heard(ask, Ok(news(Intake::Open, &both)), at(101));
+    protocol.on_response(ask, Ok(ack_with(Intake::Open, &both)), at(101));
     protocol.step(at(101));
-    protocol.gave_back(Fence(8));
+    protocol.record_release(Fence(8));
     assert_eq!(starts(&protocol.step(at(102))), 0);
 }
 
@@ -63,15 +63,15 @@ fn job_that_is_cancelled_while_it_waits_for_a_place_is_not_begun() {
 fn attempt_without_a_verdict_is_given_back_until_that_is_answered() {
     let (protocol, _) = working(&[7, 8]);
     let mut protocol = protocol.with_commands();
-    protocol.gave_back(Fence(7));
+    protocol.record_release(Fence(7));
     let (ask, first) = find(&protocol.step(at(10)), "RELEASE_JOBS").unwrap();
     let Request::ReleaseJobs(release) = &first else { panic!() };
     assert!(!release.leaving && release.jobs == [(assignment(7).id, Fence(7))], "{release:?}");
-    protocol.heard(ask, Err(unreachable()), at(20));
+    protocol.on_response(ask, Err(unreachable()), at(20));
     let due = protocol.wake_at();
     let (ask, again) = find(&protocol.step(due), "RELEASE_JOBS").unwrap();
     assert_eq!(first, again);
-    protocol.heard(ask, Ok(Reply::Released { count: 1 }), due);
+    protocol.on_response(ask, Ok(Reply::Released { count: 1 }), due);
     assert!(find(&protocol.step(due.after(PAUSE_MAX)), "RELEASE_JOBS").is_none());
     assert!(find(&protocol.step(due.after(PAUSE_MAX)), "BATCH_UPDATE_JOB_STATUS").is_none());
 }
@@ -82,9 +82,9 @@ fn worker_reregisters_after_its_killed_commands_exit() {
     let (protocol, _) = working(&[7, 8]);
     let mut protocol = protocol.with_commands();
     protocol.give_up("a test", None, at(10));
-    protocol.gave_back(Fence(7));
+    protocol.record_release(Fence(7));
     assert_eq!(names(&protocol.step(at(10))), ["abandon", "abandon"]);
-    protocol.gave_back(Fence(8));
+    protocol.record_release(Fence(8));
     let orders = protocol.step(at(11));
     let Some((_, Request::RegisterWorker(anew))) = find(&orders, "REGISTER_WORKER") else {
         panic!("{orders:?}")
@@ -97,14 +97,14 @@ fn worker_reregisters_after_its_killed_commands_exit() {
 fn unkillable_command_keeps_its_slot_after_reregistration() {
     let mut protocol = crowded();
     protocol.give_up("a test", None, at(110));
-    protocol.gave_back(Fence(7));
+    protocol.record_release(Fence(7));
     protocol.step(at(110));
     let due = protocol.wake_at();
     assert!(due > at(5000), "{due:?}");
     let (ask, _) = find(&protocol.step(due), "REGISTER_WORKER").unwrap();
-    protocol.heard(ask, Ok(Reply::Registered), due);
+    protocol.on_response(ask, Ok(Reply::Registered), due);
     let (reserve, _) = find(&protocol.step(due), "RESERVE").unwrap();
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(20), assignment(21)])), due);
+    protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(20), assignment(21)])), due);
     assert_eq!(starts(&protocol.step(due)), 1);
 }
 
@@ -115,7 +115,7 @@ fn worker_that_stops_gives_its_jobs_back_once_their_commands_have_ended() {
     protocol.stop(at(100));
     assert_eq!(names(&protocol.step(at(100)))[0], "abandon");
     assert!(find(&protocol.step(at(400)), "RELEASE_JOBS").is_none());
-    protocol.gave_back(Fence(7));
+    protocol.record_release(Fence(7));
     let Some((_, Request::ReleaseJobs(release))) = find(&protocol.step(at(500)), "RELEASE_JOBS")
     else {
         panic!("it says goodbye")
@@ -127,10 +127,10 @@ fn worker_that_stops_gives_its_jobs_back_once_their_commands_have_ended() {
 fn timeouts_are_left_to_the_guard_of_commands() {
     let mut protocol = protocol(1).with_commands();
     let (ask, _) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
-    protocol.heard(ask, Ok(Reply::Registered), at(1));
+    protocol.on_response(ask, Ok(Reply::Registered), at(1));
     let (reserve, _) = find(&protocol.step(at(1)), "RESERVE").unwrap();
     let limited = Assignment { timeout_ms: Some(50), ..assignment(7) };
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![limited])), at(100));
+    protocol.on_response(reserve, Ok(Reply::Reserved(vec![limited])), at(100));
     assert_eq!(starts(&protocol.step(at(100))), 1);
     assert!(!names(&protocol.step(at(900))).contains(&"abandon"));
 }
@@ -153,7 +153,7 @@ fn saved_reports_are_sent_first() {
     let mut expect = |name, answer, second: u64| {
         let orders = protocol.step(at(second * 1000));
         assert_eq!(names(&orders), [name], "after {second} s");
-        protocol.heard(calls(&orders)[0].0, answer, at(second * 1000));
+        protocol.on_response(calls(&orders)[0].0, answer, at(second * 1000));
     };
     (0..60).for_each(|second| expect("BATCH_UPDATE_JOB_STATUS", Err(unreachable()), second));
     expect("BATCH_UPDATE_JOB_STATUS", Ok(Reply::Updated(vec![Ok(())])), 60);
@@ -167,10 +167,10 @@ fn saved_reports_are_sent_first() {
 fn guard_death_drains_spares_neighbours_and_reregisters() {
     let mut protocol = working(&[7, 8]).0.with_commands();
     protocol.crashed(Fence(7));
-    protocol.gave_back(Fence(8));
+    protocol.record_release(Fence(8));
     let mut next = |answer| {
         let [(ask, request)] = calls(&protocol.step(at(10))).try_into().unwrap();
-        protocol.heard(ask, Ok(answer), at(10));
+        protocol.on_response(ask, Ok(answer), at(10));
         request
     };
     assert!(matches!(next(ack()), Request::Heartbeat { draining: true, .. }));
@@ -186,7 +186,11 @@ fn guard_death_drains_spares_neighbours_and_reregisters() {
 fn worker_with_as_many_jobs_waiting_as_slots_keeps_them_and_asks_for_no_more() {
     let mut protocol = crowded();
     let (reserve, _) = find(&protocol.step(at(100)), "RESERVE").unwrap();
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(10), assignment(11)])), at(100));
+    protocol.on_response(
+        reserve,
+        Ok(Reply::Reserved(vec![assignment(10), assignment(11)])),
+        at(100),
+    );
     assert_eq!(names(&protocol.step(at(100))), ["HEARTBEAT"]);
     [7, 8].into_iter().for_each(|fence| protocol.ended(Fence(fence), done(), at(100)));
     assert_eq!(

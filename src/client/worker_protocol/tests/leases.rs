@@ -28,7 +28,7 @@ fn running(runs: Runs, jobs: Vec<Assignment>) -> WorkerProtocol {
     let mut protocol = protocol(1);
     (protocol.profile.runs, protocol.profile.process) = (runs, Some(ProcessSecret([1; 16])));
     let (ask, _) = registration(&protocol.step(at(0))).unwrap();
-    protocol.heard(ask, adopted(&[]), at(0));
+    protocol.on_response(ask, adopted(&[]), at(0));
     jobs.into_iter().for_each(|job| protocol.receive(job));
     protocol.step(at(0));
     protocol
@@ -75,13 +75,13 @@ fn leased_attempt_outlives_its_incarnation_and_is_adopted() {
     assert_eq!(kept, [8, 7]);
     protocol.stopped(Fence(7));
     assert_eq!(reports(&protocol.step(at(2501))), [], "the old incarnation could get the job");
-    protocol.heard(ask, adopted(&[]), at(8000));
+    protocol.on_response(ask, adopted(&[]), at(8000));
     let orders = protocol.step(at(8000));
     let error = "its lease of 3s expired: no leader acknowledged a heartbeat";
     assert_eq!(only_report(&orders), (NextStep::Interrupted, error.into()));
     let Some((ask, Request::Heartbeat { held, .. })) = find(&orders, "HEARTBEAT") else { panic!() };
     assert_eq!(held, [(leased(8).id, Fence(8))]);
-    protocol.heard(ask, Ok(ack()), at(8001));
+    protocol.on_response(ask, Ok(ack()), at(8001));
     assert_eq!(abandoned(&protocol.step(at(22_299))), [0; 0]);
     assert_eq!(abandoned(&protocol.step(at(22_300))), [8]);
 }
@@ -91,7 +91,7 @@ fn expired_attempt_stays_lost_when_contact_returns() {
     let mut protocol = running(Runs::Commands, vec![leased(8)]);
     let (ask, _) = registration(&protocol.step(at(13_900))).unwrap();
     assert_eq!(protocol.wake_at(), at(14_300));
-    protocol.heard(ask, adopted(&[]), at(14_300));
+    protocol.on_response(ask, adopted(&[]), at(14_300));
     assert_eq!(abandoned(&protocol.step(at(14_300))), [8]);
     assert_eq!(protocol.kill_at(Fence(8)), Some(at(19_300)));
     protocol.interrupted(Fence(8), Interruption::WorkerStopped, Some(done()));
@@ -105,7 +105,7 @@ fn busy_worker_learns_that_the_level_has_risen() {
     let mut protocol = protocol(1);
     protocol.profile.process = Some(ProcessSecret([1; 16]));
     let (ask, _) = registration(&protocol.step(at(0))).unwrap();
-    protocol.heard(ask, Ok(Reply::Registered), at(0));
+    protocol.on_response(ask, Ok(Reply::Registered), at(0));
     let incarnation = protocol.incarnation;
     let mut repeats = Vec::new();
     for second in 1..=60 {
@@ -114,10 +114,10 @@ fn busy_worker_learns_that_the_level_has_risen() {
             protocol.receive(assignment(7));
         }
         let (ask, _) = find(&protocol.step(now), "HEARTBEAT").unwrap();
-        protocol.heard(ask, Ok(ack()), now);
+        protocol.on_response(ask, Ok(ack()), now);
         if let Some((ask, _)) = registration(&protocol.step(now)) {
             repeats.push(second);
-            protocol.heard(
+            protocol.on_response(
                 ask,
                 if second < 30 { Ok(Reply::Registered) } else { adopted(&[]) },
                 now,
@@ -149,7 +149,7 @@ fn attempts_that_are_not_adopted_stop() {
     {
         let mut protocol = running(Runs::Commands, vec![leased(7), leased(8), leased(9)]);
         let (ask, _) = registration(&protocol.step(at(5000))).unwrap();
-        protocol.heard(ask, answer, at(5001));
+        protocol.on_response(ask, answer, at(5001));
         assert_eq!(
             [7, 8, 9].map(|fence| protocol.kill_at(Fence(fence))),
             kills.map(|it| it.map(at))
@@ -162,7 +162,7 @@ fn replaced_worker_stops_leased_attempts_too() {
     let mut protocol = running(Runs::Handlers, vec![leased(8)]);
     let (ask, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     let no = Refusal { incarnation: Some(Incarnation(99)), ..Refusal::failed_precondition("over") };
-    protocol.heard(ask, Err(refused(no)), at(1001));
+    protocol.on_response(ask, Err(refused(no)), at(1001));
     assert_eq!(abandoned(&protocol.step(at(1001))), [8]);
 }
 
@@ -176,9 +176,9 @@ fn rejected_token_keeps_a_leased_result_until_the_lease_ends() {
         let kept = registration(&orders).map(|(_, kept)| kept);
         assert_eq!(kept == Some(vec![8]), *second < 20, "{kept:?} after {second} s");
         for (ask, _) in calls(&orders) {
-            protocol.heard(ask, Err(refused(Refusal::new(Code::Unauthenticated, "no"))), now);
+            protocol.on_response(ask, Err(refused(Refusal::new(Code::Unauthenticated, "no"))), now);
         }
-        protocol.ended_with().is_some()
+        protocol.stop_report().is_some()
     });
     assert_eq!(stopped_at, Some(21));
 }
@@ -186,7 +186,7 @@ fn rejected_token_keeps_a_leased_result_until_the_lease_ends() {
 #[test]
 fn cancelled_handler_reports_its_log_when_it_stops() {
     let mut protocol = running(Runs::Handlers, vec![assignment(7)]);
-    beat(&mut protocol, news(Intake::Open, &[(7, Some(Status::Cancelled))]));
+    beat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Cancelled))]));
     protocol.logged(Fence(7), done());
     assert_eq!(reports(&protocol.step(at(1900))), [], "a report would confirm the stop");
     protocol.stopped(Fence(7));
@@ -199,7 +199,7 @@ fn cancelled_handler_reports_its_log_when_it_stops() {
 fn job_waits_for_its_earlier_attempt() {
     for earlier_stops in [true, false] {
         let mut protocol = running(Runs::Handlers, vec![assignment(7)]);
-        beat(&mut protocol, news(Intake::Open, &[(7, Some(Status::Pending))]));
+        beat(&mut protocol, ack_with(Intake::Open, &[(7, Some(Status::Pending))]));
         protocol.receive(Assignment { fence: Fence(8), ..assignment(7) });
         protocol.receive(assignment(9));
         assert!(protocol.step(at(1000)).contains(&Order::Start(assignment(9).into())));
@@ -222,7 +222,7 @@ fn stopping_worker_reports_interruptions_once_it_is_known_to_drain() {
     protocol.stopped(Fence(7));
     assert_eq!(protocol.step(at(11)), []);
     assert_eq!((protocol.unreported().len(), protocol.unreturned().len()), (0, 1));
-    protocol.heard(ask, Ok(ack()), at(12));
+    protocol.on_response(ask, Ok(ack()), at(12));
     let orders = protocol.step(at(12));
     assert_eq!(only_report(&orders), (NextStep::Interrupted, "its worker was stopped".into()));
     assert!(find(&orders, "RELEASE_JOBS").is_none(), "leaving waits for the report");
@@ -259,7 +259,7 @@ fn at_most_once_job_that_never_started_is_not_released() {
     protocol.receive(special(7, None, true));
     let (ask, kept) = registration(&protocol.step(at(2500))).unwrap();
     assert_eq!(kept, [7]);
-    protocol.heard(ask, adopted(&[]), at(2501));
+    protocol.on_response(ask, adopted(&[]), at(2501));
     assert_eq!(only_report(&protocol.step(at(2501))).0, NextStep::Unstarted);
 }
 
@@ -268,6 +268,6 @@ fn rejected_interruption_does_not_become_a_failure() {
     let mut protocol = running(Runs::Commands, vec![assignment(7)]);
     protocol.interrupted(Fence(7), Interruption::GuardFailed, None);
     assert_eq!(reports(&protocol.step(at(1))).len(), 1);
-    protocol.heard(Ask::Report, Err(over()), at(2));
+    protocol.on_response(Ask::Report, Err(over()), at(2));
     assert_eq!(names(&protocol.step(at(2))), ["RELEASE_JOBS"]);
 }

@@ -120,9 +120,9 @@ fn registering() -> (WorkerProtocol, Ask) {
 /// A worker that registered at time 0 and received these jobs at `now`.
 fn assigned(jobs: Vec<Assignment>, now: Moment) -> WorkerProtocol {
     let (mut protocol, ask) = registering();
-    protocol.heard(ask, Ok(Reply::Registered), at(1));
+    protocol.on_response(ask, Ok(Reply::Registered), at(1));
     let (reserve, _) = find(&protocol.step(at(1)), "RESERVE").unwrap();
-    protocol.heard(reserve, Ok(Reply::Reserved(jobs)), now);
+    protocol.on_response(reserve, Ok(Reply::Reserved(jobs)), now);
     protocol
 }
 
@@ -147,11 +147,11 @@ fn worker_registers_then_looks_for_jobs_and_beats_each_second() {
         Request::RegisterWorker(Registration { gave_up: None, slots: SLOTS, .. })
     ));
     assert_eq!(names(&protocol.step(at(500))), Vec::<&str>::new(), "one registration at a time");
-    protocol.heard(ask, Ok(Reply::Registered), at(600));
+    protocol.on_response(ask, Ok(Reply::Registered), at(600));
     assert_eq!(names(&protocol.step(at(600))), ["RESERVE"]);
     assert_eq!(protocol.wake_at(), at(1000), "registering counts as a heartbeat");
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
-    protocol.heard(beat, Ok(ack()), at(1010));
+    protocol.on_response(beat, Ok(ack()), at(1010));
     assert_eq!(protocol.wake_at(), at(2000));
     assert_eq!(names(&protocol.step(at(2000))), ["HEARTBEAT"]);
 }
@@ -183,7 +183,7 @@ fn lease_counts_from_when_the_answered_heartbeat_was_sent() {
     let (early, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     protocol.step(at(2000));
     // The first response arrives after the second heartbeat was sent.
-    protocol.heard(early, Ok(ack()), at(2400));
+    protocol.on_response(early, Ok(ack()), at(2400));
     assert!(!names(&protocol.step(at(3499))).contains(&"abandon"));
     assert!(names(&protocol.step(at(3500))).contains(&"abandon"));
 }
@@ -193,14 +193,14 @@ fn answer_that_comes_when_the_lease_is_over_does_not_renew_it() {
     let (mut protocol, _) = working(&[4096]);
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     // The process was frozen, and handles this response at 4.5 s before it checks the clock.
-    protocol.heard(beat, Ok(ack()), at(4500));
+    protocol.on_response(beat, Ok(ack()), at(4500));
     assert!(names(&protocol.step(at(4500))).contains(&"abandon"));
 }
 
 #[test]
 fn worker_that_wakes_up_too_late_begins_nothing() {
     let (mut protocol, reserve) = working(&[4096]);
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(9000));
+    protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(9000));
     let orders = protocol.step(at(9000));
     assert_eq!(names(&orders), ["abandon", "REGISTER_WORKER"]);
 }
@@ -209,13 +209,13 @@ fn worker_that_wakes_up_too_late_begins_nothing() {
 fn superseded_worker_abandons_jobs_immediately() {
     let (mut protocol, reserve) = working(&[4096]);
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
-    protocol.heard(beat, Err(over()), at(1010));
+    protocol.on_response(beat, Err(over()), at(1010));
     assert_eq!(names(&protocol.step(at(1010)))[0], "abandon");
     // A response for the previous incarnation is ignored.
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(1020));
+    protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(8192)])), at(1020));
     assert!(!names(&protocol.step(at(1200))).contains(&"start"));
-    protocol.heard(beat, Err(over()), at(1300));
-    assert!(protocol.ended_with().is_none());
+    protocol.on_response(beat, Err(over()), at(1300));
+    assert!(protocol.stop_report().is_none());
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn repeatedly_superseded_worker_backs_off() {
             now += 1;
         };
         pauses.push(now - begun);
-        protocol.heard(register, Err(over()), at(now));
+        protocol.on_response(register, Err(over()), at(now));
     }
     assert!(pauses[1] <= 50, "{pauses:?}");
     assert!(pauses[6..].iter().any(|pause| *pause > 300), "{pauses:?}");
@@ -244,7 +244,7 @@ fn worker_picks_an_incarnation_above_the_registered_one() {
     let (mut protocol, ask) = registering();
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
     let no = Refusal::new(Code::FailedPrecondition, "over");
-    protocol.heard(ask, Err(refused(Refusal { incarnation: Some(standing), ..no })), at(1));
+    protocol.on_response(ask, Err(refused(Refusal { incarnation: Some(standing), ..no })), at(1));
     let Some((_, Request::RegisterWorker(anew))) = find(&protocol.step(at(100)), "REGISTER_WORKER")
     else {
         panic!("it registers again")
@@ -260,9 +260,13 @@ fn replaced_worker_exits_without_releasing_jobs() {
     let (ask, _) = find(&protocol.step(at(9000)), "REGISTER_WORKER").unwrap();
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
     let no = Refusal::new(Code::FailedPrecondition, "over");
-    protocol.heard(ask, Err(refused(Refusal { incarnation: Some(standing), ..no })), at(9001));
+    protocol.on_response(
+        ask,
+        Err(refused(Refusal { incarnation: Some(standing), ..no })),
+        at(9001),
+    );
     assert!(calls(&protocol.step(at(9200))).is_empty());
-    assert_eq!(protocol.ended_with().map(|report| report.reason), Some(StopReason::Superseded));
+    assert_eq!(protocol.stop_report().map(|report| report.reason), Some(StopReason::Superseded));
 }
 
 /// The heartbeat's rejection includes the current incarnation, which avoids a failed registration.
@@ -272,7 +276,11 @@ fn heartbeat_rejection_raises_the_incarnation() {
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     let standing = Incarnation(1);
     let no = Refusal::new(Code::FailedPrecondition, "judged lost");
-    protocol.heard(beat, Err(refused(Refusal { incarnation: Some(standing), ..no })), at(1001));
+    protocol.on_response(
+        beat,
+        Err(refused(Refusal { incarnation: Some(standing), ..no })),
+        at(1001),
+    );
     let Some((_, Request::RegisterWorker(anew))) =
         find(&protocol.step(at(1100)), "REGISTER_WORKER")
     else {
@@ -285,8 +293,8 @@ fn heartbeat_rejection_raises_the_incarnation() {
 #[test]
 fn invalid_registration_stops_the_worker() {
     let (mut protocol, ask) = registering();
-    protocol.heard(ask, Err(refused(Refusal::invalid("no such thing"))), at(5));
-    let report = protocol.ended_with().unwrap();
+    protocol.on_response(ask, Err(refused(Refusal::invalid("no such thing"))), at(5));
+    let report = protocol.stop_report().unwrap();
     assert!(matches!(report.reason, StopReason::Refused(_)));
 }
 
@@ -294,7 +302,7 @@ fn invalid_registration_stops_the_worker() {
 fn registration_without_an_answer_is_made_again_as_it_was() {
     let mut protocol = protocol(1);
     let (ask, first) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
-    protocol.heard(ask, Err(Error::Unknown(Box::<Story>::default())), at(3000));
+    protocol.on_response(ask, Err(Error::Unknown(Box::<Story>::default())), at(3000));
     assert!(protocol.wake_at() > at(3000));
     let (_, second) = find(&protocol.step(at(4000)), "REGISTER_WORKER").unwrap();
     assert_eq!(first, second);
@@ -303,7 +311,11 @@ fn registration_without_an_answer_is_made_again_as_it_was() {
 #[test]
 fn duplicate_assignments_start_once() {
     let (mut protocol, reserve) = working(&[4096]);
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(4096), assignment(8192)])), at(10));
+    protocol.on_response(
+        reserve,
+        Ok(Reply::Reserved(vec![assignment(4096), assignment(8192)])),
+        at(10),
+    );
     let orders = protocol.step(at(10));
     assert_eq!(names(&orders), ["start", "RESERVE"]);
     let Some((_, Request::Reserve { after, .. })) = find(&orders, "RESERVE") else { panic!() };
@@ -313,7 +325,7 @@ fn duplicate_assignments_start_once() {
 #[test]
 fn empty_answer_at_once_does_not_make_the_worker_spin() {
     let (mut protocol, reserve) = working(&[1]);
-    protocol.heard(reserve, Ok(Reply::Reserved(Vec::new())), at(10));
+    protocol.on_response(reserve, Ok(Reply::Reserved(Vec::new())), at(10));
     assert!(!names(&protocol.step(at(10))).contains(&"RESERVE"));
     assert_eq!(protocol.wake_at(), at(30));
 }
@@ -327,7 +339,7 @@ fn reports_are_batched_and_retried() {
     protocol.ended(Fence(2), done(), at(11));
     protocol.ended(Fence(3), done(), at(12));
     assert_eq!(names(&protocol.step(at(12))), Vec::<&str>::new(), "one report at a time");
-    protocol.heard(first, Err(Error::Unknown(Box::<Story>::default())), at(500));
+    protocol.on_response(first, Err(Error::Unknown(Box::<Story>::default())), at(500));
     let due = protocol.wake_at();
     assert!(due > at(500) && due <= at(550), "{due:?}");
     let (second, request) = find(&protocol.step(due), "BATCH_UPDATE_JOB_STATUS").unwrap();
@@ -337,12 +349,12 @@ fn reports_are_batched_and_retried() {
     // One result is accepted, one is stale, and one must be resent.
     let stale = Refusal::stale_fence("n2 has it");
     let results = vec![Ok(()), Err(stale), Err(Refusal::exhausted("full", 1))];
-    protocol.heard(second, Ok(Reply::Updated(results)), at(600));
+    protocol.on_response(second, Ok(Reply::Updated(results)), at(600));
     let (third, request) = find(&protocol.step(at(700)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     assert!(
         matches!(request, Request::BatchUpdateJobStatus(updates) if updates[0].fence == Fence(3))
     );
-    protocol.heard(third, Ok(Reply::Updated(vec![Ok(())])), at(710));
+    protocol.on_response(third, Ok(Reply::Updated(vec![Ok(())])), at(710));
     assert_eq!((protocol.finished, protocol.outbox.len()), (2, 0));
 }
 
@@ -360,11 +372,11 @@ fn pending_reports_precede_reregistration() {
     let (mut protocol, _) = working(&[1, 2]);
     protocol.ended(Fence(1), done(), at(100));
     let (report, _) = find(&protocol.step(at(100)), "BATCH_UPDATE_JOB_STATUS").unwrap();
-    protocol.heard(report, Err(unreachable()), at(2950));
+    protocol.on_response(report, Err(unreachable()), at(2950));
     let orders = protocol.step(at(3000));
     assert_eq!(names(&orders), ["abandon", "BATCH_UPDATE_JOB_STATUS"], "no registration yet");
     let (report, _) = find(&orders, "BATCH_UPDATE_JOB_STATUS").unwrap();
-    protocol.heard(report, Ok(Reply::Updated(vec![Ok(())])), at(3100));
+    protocol.on_response(report, Ok(Reply::Updated(vec![Ok(())])), at(3100));
     assert_eq!(names(&protocol.step(at(3100))), ["REGISTER_WORKER"]);
     assert_eq!((protocol.finished, protocol.abandoned), (1, 1));
 }
@@ -376,7 +388,7 @@ fn failing_reports_do_not_block_registration() {
     let registers = (3..60).find(|second| {
         let now = at(second * 1000);
         let (report, _) = find(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
-        protocol.heard(report, Err(refused(Refusal::exhausted("full", 1))), now);
+        protocol.on_response(report, Err(refused(Refusal::exhausted("full", 1))), now);
         find(&protocol.step(now), "REGISTER_WORKER").is_some()
     });
     assert_eq!(registers, Some(18));
@@ -385,11 +397,11 @@ fn failing_reports_do_not_block_registration() {
 #[test]
 fn registration_that_waited_for_slow_disks_gets_its_lease_from_a_heartbeat() {
     let (mut protocol, ask) = registering();
-    protocol.heard(ask, Ok(Reply::Registered), at(2800));
+    protocol.on_response(ask, Ok(Reply::Registered), at(2800));
     protocol.receive(assignment(7));
     let orders = protocol.step(at(2800));
     assert_eq!(names(&orders), ["RESERVE", "HEARTBEAT"]);
-    protocol.heard(find(&orders, "HEARTBEAT").unwrap().0, Ok(ack()), at(2801));
+    protocol.on_response(find(&orders, "HEARTBEAT").unwrap().0, Ok(ack()), at(2801));
     assert_eq!(names(&protocol.step(at(2801))), ["start"]);
 }
 
@@ -406,7 +418,7 @@ fn random_runs_preserve_invariants() {
         let mut running: BTreeMap<Fence, ()> = BTreeMap::new();
         let stop_at = dice.u64(5000..40_000);
         let mut turns = 0;
-        while protocol.ended_with().is_none() {
+        while protocol.stop_report().is_none() {
             turns += 1;
             assert!(turns < 20_000, "seed {seed}: it spins at {now}");
             assert!(now < stop_at + 20_000, "seed {seed}: it does not stop");
@@ -424,7 +436,7 @@ fn random_runs_preserve_invariants() {
             }
             assert!(running.is_empty() || Some(at(now)) < protocol.lease(), "seed {seed} at {now}");
             assert!(
-                protocol.ended_with().is_some() || protocol.wake_at() > at(now),
+                protocol.stop_report().is_some() || protocol.wake_at() > at(now),
                 "seed {seed} at {now}"
             );
             // Deliver a response, finish a handler, or advance the clock.
@@ -446,7 +458,7 @@ fn random_runs_preserve_invariants() {
                     Ask::Leave { .. } | Ask::GiveBack { .. } => Ok(Reply::Released { count: 0 }),
                     Ask::Progress { .. } | Ask::Extend(_) => Ok(Reply::ProgressNoted),
                 };
-                protocol.heard(ask, answer, at(now));
+                protocol.on_response(ask, answer, at(now));
             }
             if let Some((fence, ())) = running.first_key_value().map(|(fence, ())| (*fence, ()))
                 && dice.u8(..) < 60
@@ -490,9 +502,9 @@ fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
         else {
             panic!("nothing is reported: {orders:?}")
         };
-        let told: Vec<_> =
+        let actual: Vec<_> =
             updates.iter().map(|it| (it.fence, it.verdict.error.as_deref())).collect();
-        assert_eq!(told, [(Fence(7), Some("timed out after 500ms"))]);
+        assert_eq!(actual, [(Fence(7), Some("timed out after 500ms"))]);
         // A late result is ignored.
         protocol.ended(Fence(7), done(), at(801));
         assert!(find(&protocol.step(at(801)), "BATCH_UPDATE_JOB_STATUS").is_none());
@@ -503,11 +515,11 @@ fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
 fn beat(protocol: &mut WorkerProtocol, answer: Reply) -> Request {
     let now = protocol.session.heartbeat_due;
     let (ask, request) = find(&protocol.step(now), "HEARTBEAT").unwrap();
-    protocol.heard(ask, Ok(answer), now);
+    protocol.on_response(ask, Ok(answer), now);
     request
 }
 
-fn news(intake: Intake, withdrawn: &[(u64, Option<Status>)]) -> Reply {
+fn ack_with(intake: Intake, withdrawn: &[(u64, Option<Status>)]) -> Reply {
     let over = |(fence, status): &(u64, Option<Status>)| Withdrawn {
         fence: Fence(*fence),
         status: *status,
@@ -520,7 +532,7 @@ fn news(intake: Intake, withdrawn: &[(u64, Option<Status>)]) -> Reply {
 fn heartbeat_names_what_runs_and_what_is_withdrawn_is_ended_with_the_reason() {
     let (mut protocol, _) = working(&[7, 8, 9]);
     let over = [(7, Some(Status::Cancelled)), (9, None), (4, Some(Status::Cancelled))];
-    let Request::Heartbeat { held, .. } = beat(&mut protocol, news(Intake::Open, &over)) else {
+    let Request::Heartbeat { held, .. } = beat(&mut protocol, ack_with(Intake::Open, &over)) else {
         panic!("no heartbeat")
     };
     assert_eq!(held.iter().map(|(_, fence)| fence.0).collect::<Vec<_>>(), [7, 8, 9]);
@@ -550,8 +562,8 @@ fn heartbeats_rotate_through_many_jobs() {
 fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
     for resumed in [false, true] {
         let (mut protocol, _) = working(&[7]);
-        beat(&mut protocol, news(Intake::Drain, &[]));
-        let Request::Heartbeat { draining, .. } = beat(&mut protocol, news(Intake::Drain, &[]))
+        beat(&mut protocol, ack_with(Intake::Drain, &[]));
+        let Request::Heartbeat { draining, .. } = beat(&mut protocol, ack_with(Intake::Drain, &[]))
         else {
             panic!()
         };
@@ -562,16 +574,16 @@ fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
         let now = protocol.session.heartbeat_due;
         protocol.ended(Fence(7), done(), now);
         let (report, _) = find(&protocol.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
-        protocol.heard(report, Ok(Reply::Updated(vec![Ok(())])), now);
+        protocol.on_response(report, Ok(Reply::Updated(vec![Ok(())])), now);
         let orders = protocol.step(now);
         let Some((release, _)) = find(&orders, "RELEASE_JOBS") else {
             assert!(resumed, "{orders:?}");
             continue;
         };
         assert!(!resumed);
-        protocol.heard(release, Ok(Reply::Released { count: 0 }), now);
+        protocol.on_response(release, Ok(Reply::Released { count: 0 }), now);
         protocol.step(now);
-        assert_eq!(protocol.ended_with().map(|report| report.reason), Some(StopReason::Drained));
+        assert_eq!(protocol.stop_report().map(|report| report.reason), Some(StopReason::Drained));
     }
 }
 
@@ -584,31 +596,31 @@ fn of_two_workers_of_a_name_the_older_ends_and_the_newer_goes_on() {
         incarnation: Some(Incarnation(99)),
         ..Refusal::failed_precondition("a higher one has registered")
     };
-    protocol.heard(ask, Err(refused(newer.clone())), now);
-    assert_eq!(protocol.ended_with().map(|report| report.reason), Some(StopReason::Superseded));
+    protocol.on_response(ask, Err(refused(newer.clone())), now);
+    assert_eq!(protocol.stop_report().map(|report| report.reason), Some(StopReason::Superseded));
     assert_eq!(names(&protocol.step(now)), ["abandon"], "and registers no more");
     // A new worker does not stop, because the clock may have been set back since its predecessor
     // started.
     let (mut new, ask) = registering();
-    new.heard(ask, Err(refused(newer)), at(1));
-    assert!(new.ended_with().is_none());
+    new.on_response(ask, Err(refused(newer)), at(1));
+    assert!(new.stop_report().is_none());
     assert!(new.incarnation > Incarnation(99));
 }
 
 #[test]
 fn progress_goes_before_the_end_and_what_is_stale_asks_at_once() {
     let (mut protocol, _) = working(&[7]);
-    protocol.say(Fence(7), (40, "half".into()), at(10));
-    protocol.say(Fence(1), (40, "of nothing".into()), at(10));
+    protocol.queue_progress(Fence(7), (40, "half".into()), at(10));
+    protocol.queue_progress(Fence(1), (40, "of nothing".into()), at(10));
     let orders = protocol.step(at(10));
     let Some((ask, Request::ReportProgress(report))) = find(&orders, "REPORT_PROGRESS") else {
         panic!("{orders:?}")
     };
     assert_eq!((report.fence, report.percent, report.note.as_str()), (Fence(7), 40, "half"));
     let before = protocol.session.heartbeat_due;
-    protocol.heard(ask, Err(refused(Refusal::stale_fence("over"))), at(20));
+    protocol.on_response(ask, Err(refused(Refusal::stale_fence("over"))), at(20));
     assert!(before > at(20) && protocol.session.heartbeat_due == at(20));
-    protocol.say(Fence(7), (100, String::new()), at(30));
+    protocol.queue_progress(Fence(7), (100, String::new()), at(30));
     protocol.ended(Fence(7), done(), at(31));
     let orders = names(&protocol.step(at(31)));
     let place = |name| orders.iter().position(|it| *it == name);

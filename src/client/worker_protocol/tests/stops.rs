@@ -8,7 +8,7 @@ use super::*;
 fn stop_deregisters_the_incarnation_that_held_jobs() {
     let (mut protocol, _) = working(&[4096]);
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
-    protocol.heard(beat, Err(over()), at(1001));
+    protocol.on_response(beat, Err(over()), at(1001));
     protocol.stop(at(1001).after(GRACE));
     let orders = protocol.step(at(1001));
     assert_eq!(names(&orders), ["abandon", "RELEASE_JOBS"]);
@@ -16,9 +16,9 @@ fn stop_deregisters_the_incarnation_that_held_jobs() {
         panic!("it says goodbye")
     };
     assert!(release.leaving && release.incarnation == Incarnation(1));
-    protocol.heard(ask, Ok(Reply::Released { count: 0 }), at(1002));
+    protocol.on_response(ask, Ok(Reply::Released { count: 0 }), at(1002));
     protocol.step(at(1002));
-    assert!(protocol.ended_with().is_some());
+    assert!(protocol.stop_report().is_some());
 }
 
 /// The worker may be registered and receive jobs that would never run, so it checks and leaves.
@@ -27,12 +27,12 @@ fn worker_that_stops_while_it_may_be_registered_finds_out_and_leaves() {
     let mut protocol = protocol(1);
     let (ask, first) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.stop(at(10).after(GRACE));
-    protocol.heard(ask, Err(Error::Unknown(Box::<Story>::default())), at(20));
+    protocol.on_response(ask, Err(Error::Unknown(Box::<Story>::default())), at(20));
     assert_eq!(names(&protocol.step(at(20))), Vec::<&str>::new());
     let due = protocol.wake_at();
     let (ask, again) = find(&protocol.step(due), "REGISTER_WORKER").unwrap();
     assert_eq!(first, again);
-    protocol.heard(ask, Ok(Reply::Registered), due);
+    protocol.on_response(ask, Ok(Reply::Registered), due);
     let orders = protocol.step(due);
     assert!(names(&orders).contains(&"RELEASE_JOBS"), "{:?}", names(&orders));
 }
@@ -55,22 +55,22 @@ fn graceful_stop_finishes_jobs_and_deregisters() {
     };
     assert!(draining);
     // A job that was in transit does not start. Leaving releases it.
-    protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(3)])), at(110));
+    protocol.on_response(reserve, Ok(Reply::Reserved(vec![assignment(3)])), at(110));
     assert_eq!(names(&protocol.step(at(110))), Vec::<&str>::new());
     protocol.ended(Fence(1), done(), at(200));
     protocol.ended(Fence(2), done(), at(200));
     let (report, _) = find(&protocol.step(at(200)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     assert_eq!(names(&protocol.step(at(210))), Vec::<&str>::new(), "the report first");
-    protocol.heard(report, Ok(Reply::Updated(vec![Ok(()), Ok(())])), at(220));
+    protocol.on_response(report, Ok(Reply::Updated(vec![Ok(()), Ok(())])), at(220));
     let Some((release, Request::ReleaseJobs(gives))) =
         find(&protocol.step(at(220)), "RELEASE_JOBS")
     else {
         panic!()
     };
     assert!(gives.leaving && gives.jobs.is_empty());
-    protocol.heard(release, Ok(Reply::Released { count: 1 }), at(230));
+    protocol.on_response(release, Ok(Reply::Released { count: 1 }), at(230));
     protocol.step(at(230));
-    let report = protocol.ended_with().unwrap();
+    let report = protocol.stop_report().unwrap();
     assert_eq!(report, StopReport { reason: StopReason::Asked, finished: 2, abandoned: 0 });
 }
 
@@ -81,7 +81,7 @@ fn expired_grace_period_releases_remaining_jobs() {
     for second in 1..=10 {
         let now = at(second * 1000);
         if let Some((beat, _)) = find(&protocol.step(now), "HEARTBEAT") {
-            protocol.heard(beat, Ok(ack()), now);
+            protocol.on_response(beat, Ok(ack()), now);
         }
     }
     let orders = protocol.step(at(10_100));
@@ -91,10 +91,10 @@ fn expired_grace_period_releases_remaining_jobs() {
     };
     assert!(gives.leaving);
     // A failed leave request is retried for a while.
-    protocol.heard(release, Err(unreachable()), at(11_000));
+    protocol.on_response(release, Err(unreachable()), at(11_000));
     assert!(names(&protocol.step(at(11_100))).contains(&"RELEASE_JOBS"));
     protocol.step(at(16_100));
-    assert_eq!(protocol.ended_with().unwrap().abandoned, 2);
+    assert_eq!(protocol.stop_report().unwrap().abandoned, 2);
 }
 
 #[test]
@@ -103,10 +103,10 @@ fn worker_that_never_registered_stops_at_once() {
     let (ask, _) = find(&protocol.step(at(0)), "REGISTER_WORKER").unwrap();
     protocol.stop(at(10).after(GRACE));
     protocol.step(at(10));
-    assert!(protocol.ended_with().is_none(), "the registration on its way may yet be taken");
-    protocol.heard(ask, Err(unreachable()), at(20));
+    assert!(protocol.stop_report().is_none(), "the registration on its way may yet be taken");
+    protocol.on_response(ask, Err(unreachable()), at(20));
     protocol.step(at(20));
-    assert!(protocol.ended_with().is_some());
+    assert!(protocol.stop_report().is_some());
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn job_that_comes_though_the_worker_drains_goes_back_after_another_heartbeat() {
         fence.into_iter().for_each(|fence| protocol.receive(assignment(fence)));
         let orders = protocol.step(at(10));
         assert_eq!(names(&orders), ["HEARTBEAT"]);
-        protocol.heard(calls(&orders)[0].0, Ok(ack()), at(10));
+        protocol.on_response(calls(&orders)[0].0, Ok(ack()), at(10));
     }
     assert_eq!(names(&protocol.step(at(10))), ["RELEASE_JOBS"]);
 }

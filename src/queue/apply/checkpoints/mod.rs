@@ -51,7 +51,7 @@ impl Machine {
                 self.change(write.job, |job| {
                     job.put_checkpoint(record);
                     if is_progress {
-                        job.forgive_earlier_attempts();
+                        job.reset_attempt_count();
                     }
                 });
             }
@@ -102,7 +102,7 @@ impl Machine {
 
 impl Job {
     /// Makes the running attempt count as the job's first, because the job has made progress.
-    fn forgive_earlier_attempts(&mut self) {
+    fn reset_attempt_count(&mut self) {
         let earlier = self.attempt.saturating_sub(1);
         self.with_extra(|extra| (extra.forgiven, extra.put_off) = (earlier, 0));
         self.with_constraints(|it| it.timed_retries = 0);

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::jobs::command::Event;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::jobs::lease::{
     ATTEMPTS_MAX, ForgetOutcome, LEASE_MS_MAX, LEASE_MS_MIN, Lease, LeaseView, ProcessClaim,
@@ -187,7 +187,8 @@ impl Machine {
         events: &mut Vec<Event>,
     ) {
         if let Some(attempt) = self.detached_by(job, index) {
-            let fate = format!("was lost, and the lease of {} expired", in_words(attempt.lease_ms));
+            let fate =
+                format!("was lost, and the lease of {} expired", format_ms(attempt.lease_ms));
             self.end_detached(job, &fate, events);
         }
     }
@@ -234,7 +235,7 @@ impl Machine {
             return self.end_stop(job, fence);
         }
         let blame = attempt.detachment.map_or(Blame::Charged, |it| it.blame);
-        self.take_back(job, Loss::Died { blame, fate, last: &mut None }, events);
+        self.requeue_lost(job, Loss::Died { blame, fate, last: &mut None }, events);
     }
 }
 

@@ -121,8 +121,8 @@ fn failed_attempts_are_followed_by_pauses_that_double_until_none_is_left() {
     assert_eq!(rig.events, [Event::Ended { job: id(1), status: Status::Failed }]);
     let view = rig.view(1);
     assert_eq!((view.attempt, view.error.as_deref()), (3, Some("exit code 1")));
-    let told: Vec<_> = view.past.iter().map(|it| (it.attempt, it.exit_code)).collect();
-    assert_eq!(told, [(1, Some(1)), (2, Some(1))]);
+    let actual: Vec<_> = view.past.iter().map(|it| (it.attempt, it.exit_code)).collect();
+    assert_eq!(actual, [(1, Some(1)), (2, Some(1))]);
 }
 
 #[test]
@@ -153,8 +153,8 @@ fn tags_send_a_job_to_a_worker_that_has_them_all() {
     let gpu = registration("g", 1, 1, Serves::Commands);
     rig.register(Registration { tags: tags(&["gpu"]), ..gpu });
     let pairs = schedule(&rig.machine, &|_, _| true, &Proposed::default(), 9);
-    let told: Vec<_> = pairs.iter().map(|it| (it.job, it.worker.as_str())).collect();
-    assert_eq!(told, [(id(2), "g"), (id(3), "w")]);
+    let actual: Vec<_> = pairs.iter().map(|it| (it.job, it.worker.as_str())).collect();
+    assert_eq!(actual, [(id(2), "g"), (id(3), "w")]);
     assert_eq!(rig.assign(vec![pair(1, "g", 1)]), 0, "it lacks a tag");
 }
 
@@ -184,8 +184,8 @@ fn dead_job_is_tried_again_as_if_it_were_new() {
         (Status::Completed, RetryOutcome::Refused(Status::Completed))
     );
     let view = rig.view(1);
-    let told: Vec<_> = view.past.iter().map(|it| it.attempt).collect();
-    assert_eq!((view.attempt, told), (4, vec![1, 2, 3]));
+    let actual: Vec<_> = view.past.iter().map(|it| it.attempt).collect();
+    assert_eq!((view.attempt, actual), (4, vec![1, 2, 3]));
 }
 
 #[test]
@@ -208,8 +208,8 @@ fn attempt_that_was_cancelled_before_it_began_is_not_that_of_the_worker_before()
     rig.cancel(1);
     rig.retry(1);
     let past = rig.view(1).past;
-    let told: Vec<_> = past.iter().map(|it| (it.attempt, it.fence)).collect();
-    assert_eq!(told, [(1, fence), (2, Fence(0))]);
+    let actual: Vec<_> = past.iter().map(|it| (it.attempt, it.fence)).collect();
+    assert_eq!(actual, [(1, fence), (2, Fence(0))]);
     assert_eq!(past[1].started_ms, past[1].ended_ms);
 }
 

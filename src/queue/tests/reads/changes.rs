@@ -164,9 +164,12 @@ fn cron_lifecycle_emits_changes() {
         Command::AddCron(AddCron { cron: Arc::new(cron), next_ms, placing: Placing::default() });
     rig.apply(add.clone());
     let created = rig.machine.applied_index();
-    let told = only(&rig).clone();
-    assert_eq!((told.what, told.queue), (What::CronAdded, Some(queue("mail"))));
-    assert_eq!(told.cron.as_deref(), Some(&OfCron { name: name.clone(), slot_ms: None, next_ms }));
+    let actual = only(&rig).clone();
+    assert_eq!((actual.what, actual.queue), (What::CronAdded, Some(queue("mail"))));
+    assert_eq!(
+        actual.cron.as_deref(),
+        Some(&OfCron { name: name.clone(), slot_ms: None, next_ms })
+    );
     rig.apply(add);
     assert!(rig.changes.is_empty(), "it was there");
     let fire = |slot_ms, next| {

@@ -112,13 +112,13 @@ fn missing_tags_and_combinations_are_named() {
     let lacks = |number: u64| {
         let first = reasons(&rig, number).remove(0);
         let Reason::NoWorkerWithTags { missing, workers, .. } = first else { panic!("{first:?}") };
-        (tags_in_words(&missing), workers)
+        (format_tags(&missing), workers)
     };
     assert_eq!(lacks(1), ("ssd".into(), 2));
     assert_eq!(lacks(2), (String::new(), 2));
 }
 
-fn tags_in_words(tags: &[Tag]) -> String {
+fn format_tags(tags: &[Tag]) -> String {
     tags.iter().map(Tag::as_str).collect::<Vec<_>>().join(" ")
 }
 
@@ -158,9 +158,9 @@ fn rate_names_the_next_start() {
     rig.submit_commands([1, 2]);
     rig.assign_one(1, "w", 1);
     // Unused rate allowance carries over briefly, so the next start is slightly earlier.
-    let told = reasons(&rig, 2);
-    let [Reason::Rate { until_ms, rate: told }] = told.as_slice() else { panic!("{told:?}") };
-    assert_eq!(*told, rate);
+    let actual = reasons(&rig, 2);
+    let [Reason::Rate { until_ms, rate: actual }] = actual.as_slice() else { panic!("{actual:?}") };
+    assert_eq!(*actual, rate);
     assert!((1_390..=1_400).contains(&until_ms.0), "{until_ms}");
     rig.now = until_ms.0;
     rig.apply(Command::Tick);

@@ -24,10 +24,10 @@ fn everyone(_: &WorkerId, _: Incarnation) -> bool {
 }
 
 fn chosen(rig: &Rig, proposed: &Proposed, max: usize) -> Vec<(u64, String)> {
-    told(&schedule(&rig.machine, &everyone, proposed, max))
+    summarize(&schedule(&rig.machine, &everyone, proposed, max))
 }
 
-fn told(pairs: &[Pair]) -> Vec<(u64, String)> {
+fn summarize(pairs: &[Pair]) -> Vec<(u64, String)> {
     pairs.iter().map(|pair| (number(pair.job), pair.worker.to_string())).collect()
 }
 
@@ -86,7 +86,7 @@ fn schedule_of_equal_loads_takes_what_is_proposed_for_newer_than_all_applied() {
     rig.assign_one(2, "a", 1);
     let mut proposed = Proposed::default();
     let first = schedule(&rig.machine, &everyone, &proposed, 1);
-    assert_eq!(told(&first), words(&[(3, "b")]));
+    assert_eq!(summarize(&first), words(&[(3, "b")]));
     proposed.add(&first, &rig.machine);
     // Both workers now have one job, and `a` received its job first.
     assert_eq!(chosen(&rig, &proposed, 1), words(&[(4, "a")]));
@@ -149,7 +149,7 @@ fn schedule_passes_over_workers_that_are_not_alive() {
     rig.register_commands("b", 2);
     let alive = |worker: &WorkerId, start: Incarnation| worker.as_str() == "b" && start.0 == 1;
     let pairs = schedule(&rig.machine, &alive, &Proposed::default(), 9);
-    assert_eq!(told(&pairs), words(&[(1, "b"), (2, "b")]));
+    assert_eq!(summarize(&pairs), words(&[(1, "b"), (2, "b")]));
 }
 
 #[test]
@@ -161,11 +161,11 @@ fn schedule_counts_what_is_proposed() {
     let mut proposed = Proposed::default();
     assert!(proposed.is_empty());
     let first = schedule(&rig.machine, &everyone, &proposed, 3);
-    assert_eq!(told(&first), words(&[(1, "a"), (2, "b"), (3, "a")]));
+    assert_eq!(summarize(&first), words(&[(1, "a"), (2, "b"), (3, "a")]));
     proposed.add(&first, &rig.machine);
     assert_eq!(proposed.len(), 3);
     let second = schedule(&rig.machine, &everyone, &proposed, 9);
-    assert_eq!(told(&second), words(&[(4, "b")]));
+    assert_eq!(summarize(&second), words(&[(4, "b")]));
     proposed.add(&second, &rig.machine);
     assert!(schedule(&rig.machine, &everyone, &proposed, 9).is_empty());
     // Apply the first entry, so that its assignments are in the machine.
@@ -173,7 +173,7 @@ fn schedule_counts_what_is_proposed() {
     proposed.remove(&first);
     assert!(schedule(&rig.machine, &everyone, &proposed, 9).is_empty());
     proposed.remove(&second);
-    assert_eq!(told(&schedule(&rig.machine, &everyone, &proposed, 9)), words(&[(4, "b")]));
+    assert_eq!(summarize(&schedule(&rig.machine, &everyone, &proposed, 9)), words(&[(4, "b")]));
     proposed.clear();
     assert!(proposed.is_empty());
 }

@@ -58,15 +58,16 @@ fn received(options: Options) -> Attempt {
     Attempt { fence: Fence(0), ..jobs.remove(0).into() }
 }
 
-/// Sets one option and any option that it requires, and changes `told` to what the worker must get.
-fn set_option(name: &str, options: &mut Options, told: &mut Attempt) {
-    let (key, details) = (UniqueKey::new("key").ok(), &mut told.details);
+/// Sets one option and any option that it requires, and changes `actual` to what the worker must
+/// get.
+fn set_option(name: &str, options: &mut Options, actual: &mut Attempt) {
+    let (key, details) = (UniqueKey::new("key").ok(), &mut actual.details);
     match name {
         "priority" => options.priority = 9,
         "delay_ms" => options.delay_ms = Some(500),
         "at_ms" => options.at_ms = Some(Millis(1500)),
         "ttl_ms" => options.ttl_ms = Some(60_000),
-        "timeout_ms" => (options.timeout_ms, told.timeout_ms) = (Some(700), Some(700)),
+        "timeout_ms" => (options.timeout_ms, actual.timeout_ms) = (Some(700), Some(700)),
         "retries" => (options.retries, details.retries, details.retries_left) = (3, 3, 3),
         "backoff_ms" => options.backoff_ms = 5,
         "backoff_max_ms" => options.backoff_max_ms = 5000,
@@ -115,10 +116,10 @@ fn each_option_alone_reaches_a_worker() {
     let plain = received(Options::default());
     let names = Options::NONE.rows().map(|(name, ..)| name);
     for name in names.filter(|name| !NOT_OF_SUBMITS.contains(name)) {
-        let (mut options, mut told) = (Options::default(), plain.clone());
-        set_option(name, &mut options, &mut told);
+        let (mut options, mut actual) = (Options::default(), plain.clone());
+        set_option(name, &mut options, &mut actual);
         assert!(options.rows().any(|(row, is_set, _)| row == name && is_set), "{name}");
-        assert_eq!(received(options), told, "{name}");
+        assert_eq!(received(options), actual, "{name}");
     }
 }
 
@@ -126,12 +127,12 @@ fn each_option_alone_reaches_a_worker() {
 fn each_setup_option_alone_reaches_a_worker() {
     let plain = received(Options::default());
     for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
-        let (mut setup, mut told) = (Setup::default(), plain.clone());
-        set_setup_option(name, &mut setup, &mut told.details);
+        let (mut setup, mut actual) = (Setup::default(), plain.clone());
+        set_setup_option(name, &mut setup, &mut actual.details);
         assert_eq!(setup.payload_fault().is_none(), is_for_payloads, "{name}");
         let setup = Some(Arc::new(setup));
-        told.setup = setup.clone().filter(|_| !is_for_cluster);
-        assert_ne!(told, plain, "{name}");
-        assert_eq!(received(Options { setup, ..Options::default() }), told, "{name}");
+        actual.setup = setup.clone().filter(|_| !is_for_cluster);
+        assert_ne!(actual, plain, "{name}");
+        assert_eq!(received(Options { setup, ..Options::default() }), actual, "{name}");
     }
 }

@@ -16,7 +16,13 @@ fn decide(rig: &mut Rig, name: &str, intake: Intake) -> WorkerOutcome {
     outcome
 }
 
-fn say(rig: &mut Rig, number: u64, fence: Fence, percent: u8, note: &str) -> UpdateOutcome {
+fn report_progress(
+    rig: &mut Rig,
+    number: u64,
+    fence: Fence,
+    percent: u8,
+    note: &str,
+) -> UpdateOutcome {
     let report = ProgressReport { job: id(number), fence, percent, note: note.into() };
     let Outcome::ProgressNoted(outcome) = rig.apply(Command::ReportProgress(report)) else {
         panic!("not the outcome of progress")
@@ -102,12 +108,12 @@ fn progress_is_kept_while_the_job_runs_and_after_its_end() {
     assert_eq!(progress(&rig, 1), None);
     let before = rig.machine.digest();
     rig.now += 70;
-    assert_eq!(say(&mut rig, 1, fence, 40, "two of five"), UpdateOutcome::Applied);
-    let told = Progress { percent: 40, note: "two of five".into(), at_ms: Millis(rig.now) };
-    assert_eq!(progress(&rig, 1), Some(told.clone()));
+    assert_eq!(report_progress(&mut rig, 1, fence, 40, "two of five"), UpdateOutcome::Applied);
+    let actual = Progress { percent: 40, note: "two of five".into(), at_ms: Millis(rig.now) };
+    assert_eq!(progress(&rig, 1), Some(actual.clone()));
     assert_ne!(rig.machine.digest(), before);
     rig.report(update(1, fence, true));
-    assert_eq!(progress(&rig, 1), Some(told));
+    assert_eq!(progress(&rig, 1), Some(actual));
 }
 
 #[test]
@@ -115,18 +121,18 @@ fn progress_of_an_attempt_that_is_over_is_stale() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1]);
-    assert_eq!(say(&mut rig, 9, Fence(1), 1, ""), UpdateOutcome::NotFound);
+    assert_eq!(report_progress(&mut rig, 9, Fence(1), 1, ""), UpdateOutcome::NotFound);
     let is_stale = |it| matches!(it, UpdateOutcome::StaleFence { .. });
-    assert!(is_stale(say(&mut rig, 1, Fence(0), 1, "")), "it waits");
+    assert!(is_stale(report_progress(&mut rig, 1, Fence(0), 1, "")), "it waits");
     let first = rig.assign_one(1, "w", 1);
-    say(&mut rig, 1, first, 90, "nearly");
+    report_progress(&mut rig, 1, first, 90, "nearly");
     rig.release("w", 1, &[(1, first)], false);
-    assert!(is_stale(say(&mut rig, 1, first, 91, "")), "it was given back");
+    assert!(is_stale(report_progress(&mut rig, 1, first, 91, "")), "it was given back");
     let second = rig.assign_one(1, "w", 1);
     assert_eq!(progress(&rig, 1), None, "a new attempt begins at nothing");
-    assert!(is_stale(say(&mut rig, 1, first, 92, "")));
+    assert!(is_stale(report_progress(&mut rig, 1, first, 92, "")));
     rig.report(update(1, second, true));
-    assert!(is_stale(say(&mut rig, 1, second, 100, "")), "it has ended");
+    assert!(is_stale(report_progress(&mut rig, 1, second, 100, "")), "it has ended");
     assert_eq!(progress(&rig, 1), None);
 }
 
@@ -136,9 +142,9 @@ fn progress_out_of_bounds_is_brought_within_them() {
     rig.register_commands("w", 1);
     rig.submit_commands([1]);
     let fence = rig.assign_one(1, "w", 1);
-    say(&mut rig, 1, fence, 255, &"é".repeat(NOTE_BYTES_MAX));
-    let told = progress(&rig, 1).unwrap();
-    assert_eq!((told.percent, told.note.len()), (100, NOTE_BYTES_MAX));
+    report_progress(&mut rig, 1, fence, 255, &"é".repeat(NOTE_BYTES_MAX));
+    let actual = progress(&rig, 1).unwrap();
+    assert_eq!((actual.percent, actual.note.len()), (100, NOTE_BYTES_MAX));
 }
 
 #[test]
@@ -148,7 +154,7 @@ fn progress_with_and_without_a_note_is_in_the_image() {
         rig.register_commands("w", 1);
         rig.submit_commands([1]);
         let fence = rig.assign_one(1, "w", 1);
-        say(&mut rig, 1, fence, 40, note);
+        report_progress(&mut rig, 1, fence, 40, note);
         decide(&mut rig, "w", Intake::Quiet);
         assert!(restored(&rig.machine) == rig.machine, "{note:?}");
     }

@@ -180,7 +180,7 @@ impl<'a, M: Model> Search<'a, M> {
                 // The search could not place this operation before its return event.
                 None => {
                     self.note_stuck(cursor);
-                    match self.take_back() {
+                    match self.backtrack() {
                         Some(cursor) => cursor,
                         None => return Verdict::Illegal(self.best.expect("it was noted")),
                     }
@@ -222,7 +222,7 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Backtracks to the last operation that has an alternative. Returns the position at which the
     /// search continues.
-    fn take_back(&mut self) -> Option<usize> {
+    fn backtrack(&mut self) -> Option<usize> {
         loop {
             let Placed { op, before, others, is_settled } = self.placed.pop()?;
             let is_known = self.is_known(op);

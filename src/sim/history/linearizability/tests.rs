@@ -38,7 +38,7 @@ fn of(op: Op, invoked: u64, returned: Option<u64>) -> Operation<Op> {
 }
 
 /// Tries every order, without memoization.
-fn by_hand(history: &[Operation<Op>], done: &mut Vec<bool>, state: u8) -> bool {
+fn brute_force(history: &[Operation<Op>], done: &mut Vec<bool>, state: u8) -> bool {
     let open = |done: &[bool]| {
         history.iter().zip(done).any(|(operation, done)| !done && operation.returned.is_some())
     };
@@ -55,7 +55,7 @@ fn by_hand(history: &[Operation<Op>], done: &mut Vec<bool>, state: u8) -> bool {
         let mut next = Vec::new();
         Register.step(&state, &history[at].op, &mut next);
         done[at] = true;
-        if next.into_iter().any(|state| by_hand(history, done, state)) {
+        if next.into_iter().any(|state| brute_force(history, done, state)) {
             return true;
         }
         done[at] = false;
@@ -81,7 +81,7 @@ fn search_agrees_with_trying_every_order() {
                 of(op, invoked, returned)
             })
             .collect();
-        let expected = by_hand(&history, &mut vec![false; count], 0);
+        let expected = brute_force(&history, &mut vec![false; count], 0);
         let verdict = check(&Register, &history, STEPS_MAX);
         assert_eq!(matches!(verdict, Verdict::Legal { .. }), expected, "{history:?}: {verdict:?}");
         counts[usize::from(expected)] += 1;

@@ -19,7 +19,7 @@ use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::command_setup::Setup;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{
@@ -49,7 +49,7 @@ use crate::wire::refusal::cut;
 use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 
 /// While a worker waits for jobs, the node sends the worker's heartbeats at this interval.
-const BEAT_MS: u64 = 1000;
+const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 
 /// Maximum attempts to generate a new highest incarnation number.
 const DRAWS_MAX: u32 = 4;
@@ -329,7 +329,7 @@ pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<Reserv
     let after = Fence(after.map_or(0, |after| after.0));
     loop {
         let (intake, ..) = beat(&call, &worker, incarnation, draining, Vec::new()).await?;
-        let step_ms = left_ms.min(BEAT_MS);
+        let step_ms = left_ms.min(HEARTBEAT_INTERVAL_MS);
         let jobs = assignments(&call, worker.clone(), incarnation, after, max, step_ms).await?;
         left_ms -= step_ms;
         let is_over = left_ms == 0 || intake == Intake::Drain;
@@ -417,7 +417,8 @@ struct AttemptLeaseShape {
 
 /// The response to a heartbeat.
 #[derive(Serialize, JsonSchema)]
-pub(super) struct Beaten {
+#[schemars(rename = "Beaten")]
+pub(super) struct HeartbeatResponse {
     intake: Intake,
     withdrawn: Vec<WithdrawnShape>,
     /// The listed attempts whose leases are longer than 3 s.
@@ -425,7 +426,10 @@ pub(super) struct Beaten {
     leases: Vec<AttemptLeaseShape>,
 }
 
-pub(super) async fn heartbeat(call: Call, body: HeartbeatBody) -> Result<Json<Beaten>, Refusal> {
+pub(super) async fn heartbeat(
+    call: Call,
+    body: HeartbeatBody,
+) -> Result<Json<HeartbeatResponse>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let HeartbeatBody { incarnation, draining, jobs } = body;
@@ -441,8 +445,8 @@ pub(super) async fn heartbeat(call: Call, body: HeartbeatBody) -> Result<Json<Be
         lease_ms: Number(it.lease_ms),
     };
     let leases = leases.iter().map(shape).collect();
-    let beaten = Beaten { intake, withdrawn: withdrawn_shapes(&withdrawn), leases };
-    Ok(Json::new(&beaten))
+    let response = HeartbeatResponse { intake, withdrawn: withdrawn_shapes(&withdrawn), leases };
+    Ok(Json::new(&response))
 }
 
 /// The result of an attempt. The attempt succeeded unless it has an error, a failing exit code,
@@ -497,7 +501,7 @@ impl EndBody {
         let implied = match retry_after_ms {
             _ if next.is_release() => Some("its worker stopped it".into()),
             _ if self.exit_code.is_some() => None,
-            Some(ms) => Some(format!("asked to be retried after {}", in_words(ms))),
+            Some(ms) => Some(format!("asked to be retried after {}", format_ms(ms))),
             None => self.is_final.then(|| "failed, and asked not to be retried".into()),
         };
         let error = self.error.map(|text| cut(&text.0, ERROR_BYTES_MAX).to_owned()).or(implied);

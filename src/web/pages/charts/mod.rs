@@ -12,7 +12,7 @@ pub(crate) use self::backlog::BacklogHistory;
 use self::backlog::{EXAMINED_QUEUES_MAX, Sample};
 use self::plot::{Chart, Line, Shape, Unit};
 use self::range::Range;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::replica::rates::{Counts, Series, Step};
 use crate::types::{Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
@@ -60,7 +60,7 @@ impl Charts {
             values: self.sums(series, range, frame.now, value),
         };
         let chart = |title, subtitle, unit, lines| Chart { title, subtitle, unit, lines };
-        let bucket = in_words(range.bucket_ms);
+        let bucket = format_ms(range.bucket_ms);
         let backlog = vec![
             sampled("Pending", "scheduled", Shape::Line, |it| it.pending),
             sampled("Ready", "ready", Shape::Area, |it| it.ready),

@@ -5,7 +5,7 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::types::Millis;
 use crate::web::pages::charts::Range;
 use crate::web::pages::layout::Frame;
@@ -54,7 +54,7 @@ impl Unit {
     fn label(self, value: u64) -> String {
         match (self, value) {
             (_, 0) => "0".into(),
-            (Self::Milliseconds, _) => in_words(value),
+            (Self::Milliseconds, _) => format_ms(value),
             (Self::Jobs, 1..1000) => value.to_string(),
             (Self::Jobs, 1000..1_000_000) => format!("{}k", value / 1000),
             (Self::Jobs, _) => format!("{}M", value / 1_000_000),

@@ -9,7 +9,7 @@ use crate::web::pages::search::failure;
 use crate::web::pages::widgets::display::number;
 
 /// The failure of a cron. It lasts until another job of the cron has finished.
-pub(crate) struct Failing<'a> {
+pub(crate) struct CronFailure<'a> {
     /// `None` if the job has been purged.
     pub(crate) job: Option<&'a Job>,
     pub(crate) finished: Millis,
@@ -17,7 +17,7 @@ pub(crate) struct Failing<'a> {
     pub(crate) count: u64,
 }
 
-impl<'a> Failing<'a> {
+impl<'a> CronFailure<'a> {
     pub(crate) fn of(machine: &'a Machine, cron: &Cron) -> Option<Self> {
         let job = |id| machine.job(id).map(|job| &**job);
         let Some(last) = cron.lost.last_outcome else {

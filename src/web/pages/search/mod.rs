@@ -10,7 +10,7 @@ mod state;
 mod tasks;
 mod text;
 
-pub(crate) use self::failing_cron::Failing;
+pub(crate) use self::failing_cron::CronFailure;
 pub(crate) use self::filter::{FILTER_NAMES, JobFilter, Terms};
 pub(crate) use self::outline::{Node, outline, urgency};
 pub(crate) use self::scan::{Budget, Found, related};

@@ -11,7 +11,7 @@ use crate::queue::index::crons::Cron;
 use crate::queue::query::list::Filter;
 use crate::types::CronName;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
-use crate::web::pages::search::{Failing, JobFilter, Terms};
+use crate::web::pages::search::{CronFailure, JobFilter, Terms};
 use crate::web::pages::views::crons::{alerts, run_and_pause};
 use crate::web::pages::widgets::buttons::confirmed;
 use crate::web::pages::widgets::display::{badge, number, sentence};
@@ -90,7 +90,7 @@ fn problems(frame: &Frame, cron: &Cron) -> Markup {
 }
 
 fn last_failure(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
-    let Some(failing) = Failing::of(seen.machine, cron) else { return html! {} };
+    let Some(failing) = CronFailure::of(seen.machine, cron) else { return html! {} };
     html! {
         section #error .failure {
             div .title {

@@ -7,7 +7,7 @@ use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::{CronName, JobId};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
-use crate::web::pages::search::{Failing, State, failure};
+use crate::web::pages::search::{CronFailure, State, failure};
 use crate::web::pages::widgets::body::{body_preview, task_name};
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
@@ -56,7 +56,7 @@ fn body(seen: &Seen<'_>, frame: &Frame, after: Option<&CronName>) -> Markup {
 }
 
 fn row(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
-    let failing = Failing::of(seen.machine, cron);
+    let failing = CronFailure::of(seen.machine, cron);
     let task = cron.new.options.as_deref().and_then(task_name);
     html! {
         tr data-key=(cron.new.name) {

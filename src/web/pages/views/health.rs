@@ -6,7 +6,7 @@ use crate::format::lease::detached_counts;
 use crate::jobs::reason::JobReason;
 use crate::types::{JobId, Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
-use crate::web::pages::search::{Failing, Stalled, failure};
+use crate::web::pages::search::{CronFailure, Stalled, failure};
 use crate::web::pages::views::crons::alerts;
 use crate::web::pages::views::wait_reasons;
 use crate::web::pages::widgets::body::task_name;
@@ -206,7 +206,7 @@ fn crons(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
             let text = html! { span { "Cron " (name()) " could not submit a job: " (error) } };
             found.push(warn(text));
         }
-        if let Some(failing) = Failing::of(seen.machine, cron) {
+        if let Some(failing) = CronFailure::of(seen.machine, cron) {
             found.push(warn(html! {
                 span {
                     "Cron " (name()) " failed "

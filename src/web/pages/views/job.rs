@@ -5,11 +5,11 @@ use hyper::header::{CONTENT_DISPOSITION, HeaderValue};
 use maud::{Markup, html};
 
 use crate::format::display::command_line;
-use crate::format::resources::usage_in_words;
+use crate::format::resources::format_usage;
 use crate::format::timeline::{Event, timeline};
 use crate::format::values;
 use crate::jobs::access::Right;
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::job::{Body, Status};
 use crate::jobs::lease::LEASE_MS_MIN;
 use crate::jobs::reason::roughly;
@@ -90,7 +90,7 @@ fn content(
     let is_stalled = awaits_retry(seen.machine, job);
     let cause =
         (is_stalled || job.ended_waiting()).then(|| seen.machine.failed_input(job)).flatten();
-    let has_only_inputs = body::has_no_argument(job) && body::input_in_words(job).is_some();
+    let has_only_inputs = body::has_no_argument(job) && body::describe_input(job).is_some();
     let checkpoints = job.checkpoints();
     let page = html! {
         (breadcrumb(frame, "jobs", "Jobs", &short(job.id)))
@@ -140,7 +140,7 @@ fn actions(frame: &Frame, job: &Job, is_in_workflow: bool, has_checkpoints: bool
     let (id, state) = (job.id.to_string(), State::of(job));
     let may_duplicate = frame.allows(Right::Submit)
         && (job.kind == Kind::Payload || frame.allows_commands())
-        && body::input_in_words(job).is_none();
+        && body::describe_input(job).is_none();
     html! {
         div .actions {
             @for operation in [Operation::RunNow, Operation::Retry] {
@@ -294,7 +294,7 @@ fn usage(seen: &Seen<'_>, job: &Job) -> Markup {
             dt { "Holds" } dd { (resources.to_string()) }
         }
         @for (label, fence) in attempts {
-            @let words = usage_in_words(job.usage(fence));
+            @let words = format_usage(job.usage(fence));
             @if !words.is_empty() { dt { (label) } dd { (words) } }
         }
     }
@@ -304,7 +304,7 @@ fn usage(seen: &Seen<'_>, job: &Job) -> Markup {
 fn lease(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
     let lease = seen.machine.lease_of(job.id);
     html! {
-        dt { "Lease" } dd { (in_words(lease.as_ref().map_or(LEASE_MS_MIN, |it| it.lease_ms))) }
+        dt { "Lease" } dd { (format_ms(lease.as_ref().map_or(LEASE_MS_MIN, |it| it.lease_ms))) }
         @if let Some((since, until)) = lease.and_then(|it| it.detached_ms.zip(it.expires_ms)) {
             dt { "Contact lost" } dd { (frame.when(since)) }
             dt { "Lease expires" } dd { (frame.when(until)) }

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use crate::queue::job::Job;
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::search::related;
-use crate::web::pages::widgets::body::input_in_words;
+use crate::web::pages::widgets::body::describe_input;
 use crate::web::pages::widgets::display::count;
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::job_url;
@@ -21,7 +21,7 @@ pub(super) fn input(frame: &Frame, job: &Job) -> Markup {
         (None, _) => "#prerequisites".into(),
     };
     html! {
-        @if let Some(input) = input_in_words(job) {
+        @if let Some(input) = describe_input(job) {
             section #input {
                 h2 { "Input" }
                 p .card { "The task receives the " a href=(url) { (input) } "." }

@@ -8,7 +8,7 @@ use crate::net::http::messages::Response;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::JobId;
 use crate::web::pages::layout::{Content, Frame, Tab, draw};
-use crate::web::pages::widgets::body::input_in_words;
+use crate::web::pages::widgets::body::describe_input;
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, job_url, to_job};
 use crate::web::request::Call;
@@ -20,7 +20,7 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
         frame.require(Right::Submit)?;
         let Some(id) = like else { return Ok(content(frame, None)) };
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
-        if let Some(input) = input_in_words(job) {
+        if let Some(input) = describe_input(job) {
             return Err(Refusal::failed_precondition(format!(
                 "job {id} cannot be duplicated, because it receives the {input} and a copy would \
                  not: retry the job, or submit its workflow again"

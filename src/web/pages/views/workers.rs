@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use crate::collections;
 use crate::format::lease::detached_counts;
-use crate::format::resources::free_in_words;
+use crate::format::resources::format_free;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Serves;
 use crate::net::http::messages::Response;
@@ -35,7 +35,7 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
     let has_resources = seen.machine.allocations().offers().next().is_some();
     let free = |worker: &Worker| {
         let own = seen.machine.worker_resources(&worker.id);
-        has_resources.then(|| own.as_ref().map(free_in_words).unwrap_or_default())
+        has_resources.then(|| own.as_ref().map(format_free).unwrap_or_default())
     };
     html! {
         div .title {

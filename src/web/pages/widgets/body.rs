@@ -42,7 +42,7 @@ pub(crate) fn job_label(job: &Job) -> Markup {
 /// Returns the start of a job's command or payload. Never reads from disk.
 pub(crate) fn job_preview(job: &Job) -> String {
     if has_no_argument(job) {
-        return input_in_words(job).map(|input| format!("({input})")).unwrap_or_default();
+        return describe_input(job).map(|input| format!("({input})")).unwrap_or_default();
     }
     preview(job.kind, job.body.start(), job.body.len())
 }
@@ -54,7 +54,7 @@ pub(crate) fn has_no_argument(job: &Job) -> bool {
 }
 
 /// Describes the argument that a task receives from its inputs, if any.
-pub(crate) fn input_in_words(job: &Job) -> Option<String> {
+pub(crate) fn describe_input(job: &Job) -> Option<String> {
     job.options().meta.get(TASK_INPUT)?;
     let members = job.members().map_or(0, |members| members.submitted());
     Some(match job.options().after.as_slice().len() as u64 + members {

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, Shown};
 use crate::types::Millis;
@@ -91,7 +91,7 @@ fn value(frame: &Frame, name: &str, shown: &Shown<'_>) -> Markup {
     let Shown::Number(number) = *shown else { return html! { (shown.to_string()) } };
     html! {
         @if name == "at_ms" { (frame.clock(Millis(number))) }
-        @else if name.ends_with("_ms") { (in_words(number)) }
+        @else if name.ends_with("_ms") { (format_ms(number)) }
         @else if name.ends_with("_bytes") || name == "keep_output" { (size(number)) }
         @else { (number) }
     }

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::duration::in_words;
+use crate::jobs::duration::format_ms;
 use crate::jobs::queue_rules::Rate;
 use crate::queue::queues::{Queue, Rules};
 use crate::types::QueueName;
@@ -88,7 +88,7 @@ pub(crate) fn rule_badges(rules: &Rules) -> Markup {
 }
 
 pub(crate) fn rate_text(rate: Rate) -> String {
-    format!("{}/{}", rate.count, in_words(rate.per_ms))
+    format!("{}/{}", rate.count, format_ms(rate.per_ms))
 }
 
 pub(crate) fn pause_or_resume(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {
