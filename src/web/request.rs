@@ -219,12 +219,16 @@ impl Call {
 /// Parses JSON. Unless `T` gives every `null` a meaning, such keys count as missing.
 pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     parse_exactly(body).or_else(|error| {
-        if !error.to_string().contains("invalid type: null") {
+        if !is_about_null(&error) {
             return Err(error);
         }
         serde_json::from_slice::<serde::de::IgnoredAny>(body)?;
         parse_exactly(&super::null_members::blanked(body))
     })
+}
+
+pub(in crate::web) fn is_about_null(error: &serde_json::Error) -> bool {
+    error.to_string().contains("invalid type: null")
 }
 
 /// An error names the key with the invalid value. Tracking keys is slow, so it is done in a second

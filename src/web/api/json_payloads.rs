@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::format::input_limits;
 use crate::format::new_job::leading_value;
 use crate::web::api::handler::Input;
-use crate::web::request::{Call, parse_json};
+use crate::web::request::{Call, is_about_null, parse_json};
 use crate::wire::message::Refusal;
 
 /// A request body that may have a `payload`.
@@ -55,6 +55,9 @@ fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
         Some(Err(error)) => error,
         None => error,
     };
+    if is_about_null(&error) {
+        return parse_json(quoted.as_bytes());
+    }
     blank_jobs_before(&mut quoted, &error);
     Err(parse_json::<T>(quoted.as_bytes()).err().unwrap_or(error))
 }
