@@ -70,21 +70,15 @@ const VALUE_BYTES: usize = 64;
 const FREE_BODY_BYTES: usize = 16 << 10;
 const FREE_PARSED_BYTES: usize = 64 << 10;
 
-/// Returns how much of the budget HTTP may use. The rest is for frames, which include the requests
-/// that are forwarded to this node.
-fn share_of(budget: &Budget) -> usize {
-    budget.bytes_max() / 4 * 3
-}
-
 /// Reserves the memory of a parsed form. One that exceeds half of the share is served without
 /// another of its kind.
-fn hold_parsed(budget: &Budget, bytes: usize) -> Result<Hold, Refusal> {
+fn hold_parsed(budget: &Budget, share: usize, bytes: usize) -> Result<Hold, Refusal> {
     if bytes / 2 > budget.bytes_max() {
         let text = "the request needs more memory than this node has for it: send it in parts";
         return Err(Refusal::invalid(text));
     }
-    let counted = if bytes > FREE_PARSED_BYTES { bytes.min(share_of(budget) / 2 + 1) } else { 0 };
-    budget.hold_below(counted, share_of(budget)).ok_or_else(busy)
+    let counted = if bytes > FREE_PARSED_BYTES { bytes.min(share / 2 + 1) } else { 0 };
+    budget.hold_below(counted, share).ok_or_else(busy)
 }
 
 /// A permit to parse a large body.
@@ -131,6 +125,14 @@ impl Call {
         replica_queries::reply(&self.ctx, rights::signed(&self.pass, request), wait).await
     }
 
+    /// Returns how much of the budget may be in use with this request. Workers get more than other
+    /// callers, because their requests keep leases and drain the queue. The rest is for frames,
+    /// which include the requests that are forwarded to this node.
+    fn budget_share(&self) -> usize {
+        let eighths = if self.path.starts_with("/v1/workers/") { 7 } else { 6 };
+        self.ctx.bytes_partial.bytes_max() / 8 * eighths
+    }
+
     /// Reads the body. The frame timeout and the shared budget for partial requests both apply.
     pub async fn body(&mut self) -> Result<Bytes, Refusal> {
         let Some(mut body) = self.body.take() else { return Ok(Bytes::new()) };
@@ -140,6 +142,7 @@ impl Call {
             return Err(too_long());
         }
         let declared = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+        let share = self.budget_share();
         let (budget, holds, mut whole) = (&self.ctx.bytes_partial, &mut self.holds, Vec::new());
         let read = async move {
             while let Some(frame) = body.frame().await {
@@ -153,7 +156,7 @@ impl Call {
                 if needed > whole.capacity() {
                     let capacity = (2 * needed).min(declared.unwrap_or(BODY_BYTES_MAX)).max(needed);
                     let counted = capacity.saturating_sub(whole.capacity().max(FREE_BODY_BYTES));
-                    holds.push(budget.hold_below(counted, share_of(budget)).ok_or_else(busy)?);
+                    holds.push(budget.hold_below(counted, share).ok_or_else(busy)?);
                     whole.reserve_exact(capacity - whole.len());
                 }
                 whole.extend_from_slice(&data);
@@ -166,10 +169,10 @@ impl Call {
 
     /// Reserves memory for what was built from the body, until the response.
     pub(in crate::web) fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let budget = &self.ctx.bytes_partial;
+        let (budget, share) = (&self.ctx.bytes_partial, self.budget_share());
         // A request must fit once it is the only one.
-        let left = share_of(budget).saturating_sub(self.holds.iter().map(Hold::bytes).sum());
-        self.holds.push(hold_parsed(budget, bytes.min(left))?);
+        let left = share.saturating_sub(self.holds.iter().map(Hold::bytes).sum());
+        self.holds.push(hold_parsed(budget, share, bytes.min(left))?);
         Ok(())
     }
 
@@ -183,7 +186,7 @@ impl Call {
         &mut self,
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
-        let budget = self.ctx.bytes_partial.clone();
+        let (budget, share) = (self.ctx.bytes_partial.clone(), self.budget_share());
         let parsed = self.parse(move |body| {
             let invalid = |why: String| Refusal::invalid(format!("invalid body: {why}"));
             // serde would assign the items of a list to the fields of a struct.
@@ -191,7 +194,7 @@ impl Call {
                 return Err(invalid("expected a JSON object, not a list".into()));
             }
             let values = input_limits::check(body).map_err(invalid)?.min(body.len() / 2);
-            let hold = hold_parsed(&budget, values * VALUE_BYTES)?;
+            let hold = hold_parsed(&budget, share, values * VALUE_BYTES)?;
             let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
             Ok((parser(body).map_err(|error| invalid(error.to_string()))?, hold))
         });
@@ -277,20 +280,26 @@ mod tests {
     #[test]
     fn dense_list_of_jobs_runs_alone() {
         let budget = Budget::new(128 << 20);
+        let share = 96 << 20;
         for bytes in [9000 * 153 * VALUE_BYTES, BODY_BYTES_MAX / 2 * VALUE_BYTES] {
-            let _first = hold_parsed(&budget, bytes).unwrap();
-            assert!(hold_parsed(&budget, bytes).is_err_and(|refusal| refusal.is_retryable()));
-            assert!(hold_parsed(&budget, input_limits::VALUES_MAX * VALUE_BYTES).is_ok());
+            let _first = hold_parsed(&budget, share, bytes).unwrap();
+            assert!(
+                hold_parsed(&budget, share, bytes).is_err_and(|refusal| refusal.is_retryable())
+            );
+            assert!(hold_parsed(&budget, share, input_limits::VALUES_MAX * VALUE_BYTES).is_ok());
         }
     }
 
     #[test]
     fn full_budget_admits_small_requests_and_frames() {
         let budget = Budget::new(24 << 20);
-        let _bodies = budget.hold(share_of(&budget)).unwrap();
-        assert!(hold_parsed(&budget, FREE_PARSED_BYTES).is_ok());
-        assert!(hold_parsed(&budget, FREE_PARSED_BYTES + 1).is_err());
+        let share = 18 << 20;
+        let _bodies = budget.hold(share).unwrap();
+        assert!(hold_parsed(&budget, share, FREE_PARSED_BYTES).is_ok());
+        assert!(hold_parsed(&budget, share, FREE_PARSED_BYTES + 1).is_err());
         assert!(budget.hold(crate::wire::frame::BODY_BYTES_MAX).is_some());
-        assert!(hold_parsed(&budget, 49 << 20).is_err_and(|refusal| !refusal.is_retryable()));
+        assert!(
+            hold_parsed(&budget, share, 49 << 20).is_err_and(|refusal| !refusal.is_retryable())
+        );
     }
 }

@@ -134,8 +134,7 @@ impl Veto for Epoch {
 
 /// Returns whether a request changes nothing, so that its response may be discarded.
 fn is_read(request: &Request) -> bool {
-    let path = request.uri().path();
-    request.method().is_safe() || path.ends_with(":wait") || path.ends_with(":reserve")
+    request.method().is_safe() || request.uri().path().ends_with(":wait")
 }
 
 /// Adds the security headers.
