@@ -665,7 +665,11 @@ async fn send_updates(
             bytes < BATCH_BYTES_MAX
         });
         let (part, rest) = updates.split_at(fitting.count().max(1));
-        let Reply::Updated(more) = call.ask(Request::reporting(part.to_vec())).await? else {
+        let reply = call.ask(Request::reporting(part.to_vec())).await;
+        // A refusal must not claim that nothing happened if an earlier part has taken effect.
+        let reply =
+            reply.map_err(|no| Refusal { unknown: no.unknown || !results.is_empty(), ..no });
+        let Reply::Updated(more) = reply? else {
             return Err(misplaced());
         };
         results.extend(more);
