@@ -32,7 +32,8 @@ async function ask(verb, body, cancel) {
         body: JSON.stringify(body), signal: request.signal,
       });
       if (response.ok && verb !== 'report') renewed = sent;
-      if (response.status < 429) return { status: response.status, ...await response.json() };
+      const isFinal = response.status < 429 && response.status !== 408;
+      if (isFinal) return { status: response.status, ...await response.json() };
     } catch {
       if (cancel?.aborted) break; // otherwise the node is down
     } finally {
