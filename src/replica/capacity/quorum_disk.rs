@@ -68,10 +68,14 @@ impl<W> Replica<W> {
     /// Rejects a submit unless this node and a majority have room.
     pub(super) fn no_disk(&self) -> Option<Refusal> {
         let id = self.blocking_disk()?;
-        let text = format!(
-            "the disk of node {id} is nearly full: free some space there, purge failed jobs, or \
-             retry when there are fewer jobs. `raftq cluster status` has the details"
-        );
+        let what = match self.room_of(id).is_some_and(|room| room.lacks_inodes) {
+            true => "is nearly full of files: free some inodes there",
+            false => {
+                "is nearly full: free some space there, purge failed jobs, or retry when there are \
+                 fewer jobs"
+            }
+        };
+        let text = format!("the disk of node {id} {what}. `raftq cluster status` has the details");
         Some(Refusal::exhausted(text, RETRY_AFTER_MS))
     }
 
