@@ -66,7 +66,13 @@ impl From<Assignment> for Attempt {
 
 impl Serialize for Assignment {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        AttemptBody::from(Attempt::from(self.clone())).serialize(serializer)
+        // Unpacking a clone would copy the whole setup. Its encoding omits the details anyway.
+        let Self { id, attempt, fence, timeout_ms, clean, .. } = *self;
+        let (queue, body, details) =
+            (self.queue.clone(), self.body.clone(), self.details().clone());
+        let setup = self.setup.clone().filter(|setup| setup.has_settings());
+        let whole = Attempt { id, queue, attempt, fence, timeout_ms, setup, clean, details, body };
+        AttemptBody::from(whole).serialize(serializer)
     }
 }
 
