@@ -3,7 +3,7 @@
 //! This takes up to three more requests, which can see later states than the first.
 
 use crate::cli::show::show_record;
-use crate::cli::support::exit::{Failure, Outcome, narrate};
+use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
@@ -53,7 +53,10 @@ impl ReadArgs {
 
 fn or_warn<T>(part: &str, result: Result<Option<T>, Failure>) -> Option<T> {
     result.unwrap_or_else(|failure| {
-        narrate(&format!("raftq: cannot show the job's {part}: {}", failure.message));
+        // An older node never shows these parts to a job's own token.
+        if failure.exit != Exit::Denied {
+            narrate(&format!("raftq: cannot show the job's {part}: {}", failure.message));
+        }
         None
     })
 }
