@@ -15,10 +15,10 @@ use crate::support::http::get;
 const SCRIPT: &str = r#"raftq step sum -- echo 42 && until [ -e "$0" ]; do sleep 0.05; done"#;
 
 /// Starts a job that saves a step and runs until [`finish`]. Returns its id.
-fn start(cluster: &Cluster) -> String {
+fn start(cluster: &Cluster, lease: &str) -> String {
     let gate = cluster.dir().join("gate");
     let id =
-        cluster.ok(&["submit", "--lease", "1m", "--", "sh", "-c", SCRIPT, gate.to_str().unwrap()]);
+        cluster.ok(&["submit", "--lease", lease, "--", "sh", "-c", SCRIPT, gate.to_str().unwrap()]);
     let saved = || Some(cluster.json(&["get", id.trim()])).filter(has_step);
     until("the step is saved", saved);
     id.trim().to_owned()
@@ -60,7 +60,7 @@ fn old_node(cluster: &Cluster, rejects: fn(&Request) -> bool) -> FakeNode {
 #[test]
 fn one_request_returns_usage_and_steps_at_any_consistency() {
     let mut cluster = Cluster::start("show in one request", 1, &[]);
-    let id = start(&cluster);
+    let id = start(&cluster, "1m");
     let while_running = applied(&cluster, &id);
     let running = cluster.json(&["show", &id]);
     assert_eq!(running["attempt_lease"]["lease_ms"], 60_000, "{running}");
@@ -101,7 +101,8 @@ fn one_request_returns_usage_and_steps_at_any_consistency() {
 #[test]
 fn older_node_is_asked_for_each_part() {
     let cluster = Cluster::start("show on an older node", 1, &[]);
-    let id = start(&cluster);
+    // The library, through which the old node reads, omits the length of a longer lease.
+    let id = start(&cluster, "3s");
     let assert_same = |parts: &[&str]| {
         let node = old_node(&cluster, |_| false);
         let output = node.raftq(&["show", &id, "--json"]);
