@@ -44,7 +44,7 @@ pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
     // A historical read uses the log's time, not the current time.
     let explanation = match args.reads.at_index {
         Some(_) => explanation,
-        None => explanation.as_of(clock::wall()),
+        None => explanation.advanced_to(clock::wall()),
     };
     if session.json() {
         out.json(&WhyShape::new(&explanation))?;

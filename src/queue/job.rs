@@ -312,8 +312,7 @@ impl Job {
         }
     }
 
-    /// Returns the options as submitted. `queue/constraints.rs` has the effective priority, retries
-    /// and timeout.
+    /// Returns the options as submitted.
     #[must_use]
     pub fn options(&self) -> &Options {
         self.asked().map_or(Options::NONE, |options| options)

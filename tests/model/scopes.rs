@@ -311,6 +311,11 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::StaleAttemptSaves
         | Bug::CursorRewinds
         | Bug::AssignmentHidesSteps
+        | Bug::StalledLeaderStays
+        | Bug::SlowLinkStalls
+        | Bug::StallUnreported
+        | Bug::LinksAssumed
+        | Bug::LaggingVoterIgnored
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly

@@ -16,6 +16,10 @@ pub(crate) use lanes::{
 };
 pub(crate) use raftq::{jobs, msgpack, queue, raft, replica, seeded_bugs, types};
 
+mod net {
+    pub(crate) use raftq::net::shared;
+}
+
 /// Adds a stand-in for a private type, which the inbox only passes on.
 mod wire {
     pub(crate) use raftq::wire::*;
@@ -31,7 +35,9 @@ mod wire {
 
 /// Stands in for the library's aliases of old paths.
 mod compat {
-    pub(crate) mod net_inbox {}
+    pub(crate) mod net_inbox {
+        pub(crate) use raftq::net::inbox::InlineRunner;
+    }
     pub(crate) mod storage {}
 }
 

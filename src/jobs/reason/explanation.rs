@@ -11,7 +11,7 @@ pub struct DetailedExplanation {
     pub(crate) id: JobId,
     pub(crate) queue: QueueName,
     pub(crate) status: Status,
-    /// The log time of that entry, or a later time set by `as_of`.
+    /// The log time of that entry, or a later time set by `advanced_to`.
     pub(crate) now_ms: Millis,
     /// The last log entry that the explanation reflects.
     pub(crate) index: Index,
@@ -23,7 +23,7 @@ impl DetailedExplanation {
     /// Advances `now_ms` for display, but never moves it back. The log clock stops while no entries
     /// are applied, so durations based on that clock would be out of date.
     #[cfg(feature = "server")]
-    pub(crate) fn as_of(self, now: Millis) -> Self {
+    pub(crate) fn advanced_to(self, now: Millis) -> Self {
         Self { now_ms: self.now_ms.max(now), ..self }
     }
 
@@ -249,9 +249,9 @@ mod tests {
             reasons: Vec::new(),
         };
         let delayed = Reason::Delayed { until_ms: Millis(160_000) };
-        let later = explanation.as_of(Millis(150_000));
+        let later = explanation.advanced_to(Millis(150_000));
         assert_eq!(later.sentence(&delayed), "It is scheduled to start in 10.0s.");
-        assert_eq!(later.clone().as_of(Millis(5)), later);
+        assert_eq!(later.clone().advanced_to(Millis(5)), later);
     }
 
     #[test]

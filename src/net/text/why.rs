@@ -9,7 +9,7 @@ pub(super) fn answer(look: &Look, id: JobId) -> TextResponse {
     let Some(explanation) = look.machine.explain(id) else {
         return Err(not_found_locally(look, id));
     };
-    let explanation = explanation.as_of(look.log_now);
+    let explanation = explanation.advanced_to(look.log_now);
     let about = [
         ("id", id.to_string()),
         ("queue", explanation.queue.to_string()),

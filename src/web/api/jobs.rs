@@ -144,7 +144,7 @@ pub(super) async fn why(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
         let why = why.ok_or_else(|| no_such_job(machine, id))?;
         // A historical read uses the log's clock.
         let is_past = matches!(consistency, Consistency::AtIndex(_));
-        Ok(WhyShape::new(&if is_past { why } else { why.as_of(clock::wall()) }))
+        Ok(WhyShape::new(&if is_past { why } else { why.advanced_to(clock::wall()) }))
     })
     .await
 }

@@ -18,7 +18,7 @@ const RESUMABLE_MAX: usize = 6;
 
 pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
     let Some(why) = seen.machine.explain(job.id) else { return html! {} };
-    let why = why.as_of(frame.now);
+    let why = why.advanced_to(frame.now);
     // Other parts of the page show where a job runs, its lease, and how it ended.
     let is_shown = |it: &&JobReason| {
         !matches!(it, JobReason::Running { .. } | JobReason::Ended { .. } | JobReason::Lease { .. })
