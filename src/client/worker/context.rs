@@ -245,9 +245,9 @@ impl ContextHandle {
         self.state.abandon(why);
     }
 
-    /// Ends the attempt between steps, unless its job could not resume.
+    /// Ends the attempt between steps, unless that could fail its job.
     pub(super) fn stop(&self) {
-        if !self.state.details.at_most_once {
+        if self.state.details.may_end_between_steps() {
             self.state.scope.stop();
         }
     }

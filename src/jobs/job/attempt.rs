@@ -101,6 +101,8 @@ details! {
     lease_ms: Option<u64> = None, "Option::is_none";
     /// The job's `at_most_once` option.
     at_most_once: bool = false, "std::ops::Not::not";
+    /// The job has the `interruptions` option, so a stopping worker should not release it early.
+    has_interruption_limit: bool = false, "std::ops::Not::not";
     /// The job's `slots` option.
     slots: Option<u32> = None, "Option::is_none";
     /// The resources that the attempt has received.
@@ -110,6 +112,11 @@ details! {
 }
 
 impl JobDetails {
+    /// Returns whether a stopping worker may release the job between steps without failing it.
+    pub(crate) fn may_end_between_steps(&self) -> bool {
+        !self.at_most_once && !self.has_interruption_limit
+    }
+
     /// Returns the details that follow from a job's options. `attempts_used` includes this attempt.
     pub(crate) fn of(options: &Options, attempts_used: u32) -> Self {
         Self {
@@ -121,6 +128,7 @@ impl JobDetails {
             cron: options.cron.clone(),
             lease_ms: None,
             at_most_once: options.is_at_most_once(),
+            has_interruption_limit: options.interruptions.is_some(),
             slots: options.setup.as_ref().and_then(|setup| setup.slots),
             resources: Resources::NONE,
             has_checkpoints: false,

@@ -98,7 +98,7 @@ struct Attempt {
     /// The job's time between `SIGTERM` and `SIGKILL`.
     kill_after_ms: Option<u64>,
     lease_ms: Option<u64>,
-    is_at_most_once: bool,
+    may_end_between_steps: bool,
     /// Set once the guard has reported the command's start.
     pid: Option<u32>,
     /// If a leased command has not exited by this time, the worker kills it.
@@ -362,7 +362,7 @@ impl Supervisor {
     /// Gives a job a slot. Probation applies if workers have died while running the job.
     fn admit(&mut self, assignment: attempt::Attempt, now: Moment) {
         let (job, fence) = (assignment.id, assignment.fence);
-        let is_at_most_once = assignment.details.at_most_once;
+        let may_end_between_steps = assignment.details.may_end_between_steps();
         let Some(mut start) = Start::for_attempt(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
             return self.protocol.ended(fence, Verdict::failed(error.into()), now);
@@ -375,7 +375,7 @@ impl Supervisor {
             job,
             kill_after_ms: start.setup.kill_after_ms,
             lease_ms: start.lease_ms,
-            is_at_most_once,
+            may_end_between_steps,
             pid: None,
             overdue_at: None,
             stage: Stage::Pending(Box::new(start)),

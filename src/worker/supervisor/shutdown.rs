@@ -86,9 +86,9 @@ impl Supervisor {
     }
 
     /// Returns the commands that a shutdown may end between steps, each with the time of its
-    /// `SIGTERM`. An at-most-once job could not resume.
+    /// `SIGTERM`.
     pub(crate) fn resumable(&self) -> Vec<(Fence, Moment)> {
-        let attempts = self.attempts.iter().filter(|(_, it)| !it.is_at_most_once);
+        let attempts = self.attempts.iter().filter(|(_, it)| it.may_end_between_steps);
         attempts
             .filter_map(|(fence, it)| Some((*fence, self.stop?.signals(it.kill_after()).0)))
             .collect()

@@ -182,6 +182,25 @@ async fn a_stopping_worker_ends_attempts_between_steps() {
     assert_eq!(rest, ["async2", "blocking2", "cursor2", "nested3", "parallel3"]);
 }
 
+/// Stops a worker while a job waits for its gate. Returns the job's status and its effects.
+async fn after_deploy(name: &str, tested: Job) -> (Status, Vec<String>) {
+    let ((_cluster, client), events) = (start(name), Events::default());
+    let running = Running::start(worker(&client, &events, deployed).grace(HOUR));
+    let id = submit(&client, tested).await;
+    until("the job runs", async || events.effects().len() == 1).await;
+    let endless = submit(&client, job("endless")).await;
+    events.until("!endless").await;
+    running.stop(&client, endless, async { events.add("!go") }).await;
+    (client.get(id).await.unwrap().status, events.effects())
+}
+
+#[tokio::test]
+async fn a_job_with_an_interruption_limit_gets_the_whole_grace() {
+    let (status, effects) = after_deploy("rust-limited", job("limited").interruptions(0)).await;
+    assert_eq!(status, Status::Completed);
+    assert_eq!(effects, ["limited1", "limited2"]);
+}
+
 /// Runs a step that finishes only after the attempt is abandoned.
 async fn late(job: Context, name: String, events: Events) -> Result<(), Failure> {
     let work = || async {

@@ -168,6 +168,30 @@ fn a_stopping_worker_ends_a_script_between_steps() {
     assert_eq!(deploy.notes(), all);
 }
 
+/// Stops a worker while a script waits between `before` and `after`. Returns the job's status and
+/// the script's notes.
+fn after_deploy(name: &str, options: &[&str], before: &str, after: &str) -> (String, Vec<String>) {
+    let mut deploy = Deploy::start(name, "1h");
+    let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
+    let text = format!("{before}; raftq step a -- sh -c \"note a; {}\"; {after}", gate.shell());
+    let id = script(cluster, options, &text);
+    let endless = script(cluster, &[], "note 0; while sleep 0.1; do raftq cursor n 1; done");
+    deploy.stop_after(2);
+    let status = |id: &str| cluster.json(&["get", id])["status"].as_str().unwrap().to_owned();
+    until("the worker is stopping", || (status(&endless) == "pending").then_some(()));
+    gate.open();
+    assert_eq!(deploy.worker.exit_code(), Some(0));
+    (status(&id), deploy.notes().split_off(1))
+}
+
+#[test]
+fn a_script_with_an_interruption_limit_gets_the_whole_grace() {
+    let (status, notes) =
+        after_deploy("steps limited", &["--interruptions", "0"], ":", "raftq step b -- note b");
+    assert_eq!(status, "completed");
+    assert_eq!(notes, ["a", "b"]);
+}
+
 #[test]
 fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
     let mut deploy = Deploy::start("steps kill-after", "0s");

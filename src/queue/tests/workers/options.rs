@@ -80,7 +80,9 @@ fn set_option(name: &str, options: &mut Options, actual: &mut Attempt) {
         "after_failed" => (options.hold, options.after_failed) = (true, Some(AfterFailed::Fail)),
         "batch" => options.batch = Some(id(CALLBACK)),
         "hold" => options.hold = true,
-        "interruptions" => options.interruptions = Some(2),
+        "interruptions" => {
+            (options.interruptions, details.has_interruption_limit) = (Some(2), true);
+        }
         "group" => {
             options.group = GroupName::new("acme").ok();
             details.group = GroupName::new("acme").ok();

@@ -267,6 +267,9 @@ struct AssignedShape {
     /// The job has saved steps or cursors, which the worker should read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_checkpoints: bool,
+    /// The job limits its interruptions, so a stopping worker should not release it early.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_interruption_limit: bool,
     #[serde(flatten)]
     #[schemars(with = "Option<Setup>")]
     setup: Option<SetupShape>,
@@ -299,6 +302,7 @@ impl From<&Attempt> for AssignedShape {
             lease_ms: details.lease_ms.map(Number),
             resources: details.resources.clone(),
             has_checkpoints: details.has_checkpoints,
+            has_interruption_limit: details.has_interruption_limit,
             setup: setup.map(SetupShape),
             body: BodyShape::from(body),
         }
