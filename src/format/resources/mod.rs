@@ -31,12 +31,11 @@ impl FromStr for NeedList {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let need = |pair: &str| {
+        let need = |pair: &str| -> Result<(String, u64), String> {
             let (name, amount) = pair.split_once('=').ok_or(
                 "expected NAME=AMOUNT, such as gpu=1 or mem=24GiB; a job cannot choose its devices",
             )?;
-            let need = (name.trim().to_owned(), parse_amount(amount)?);
-            thousandths_fault(name, amount).map_or(Ok(need), Err)
+            Ok((name.trim().to_owned(), parse_amount(amount)?))
         };
         let needs = text.split(',').map(need).collect::<Result<Needs, String>>()?;
         let list = Self(needs);
@@ -45,14 +44,14 @@ impl FromStr for NeedList {
 }
 
 /// Explains an amount of processors such as `500m`, which Kubernetes reads as thousandths.
-fn thousandths_fault(name: &str, amount: &str) -> Option<String> {
+pub(crate) fn thousandths_warning(name: &str, amount: &str) -> Option<String> {
     let (name, amount) = (name.trim(), amount.trim());
     let is_processor =
         ["cpu", "core", "gpu", "thread"].iter().any(|it| name.trim_end_matches('s').ends_with(it));
     let count =
         parse_amount(amount).ok().filter(|_| is_processor && amount.ends_with(['m', 'M']))?;
     Some(format!(
-        "{name}={amount} would mean {count}, because m stands for MiB: write a whole number, and \
+        "{name}={amount} means {count}, because m stands for MiB: write a whole number, and \
          count in thousandths on both workers and jobs if you need fractions"
     ))
 }
@@ -70,8 +69,7 @@ pub(crate) fn declared(flags: &[String]) -> Result<Resources, String> {
         let (name, value) = flag.split_once('=').ok_or_else(|| {
             format!("{flag:?} has no value: write for example gpu=0,1 or mem=64GiB")
         })?;
-        // A node that has this flag must still start.
-        thousandths_fault(name, value).inspect(|fault| log::warn!("--resource {fault}"));
+        thousandths_warning(name, value).inspect(|warning| log::warn!("--resource {warning}"));
         if resources.insert(name.trim().to_owned(), value.parse()?).is_some() {
             return Err(format!("{name} is declared twice: list all devices in one flag"));
         }
@@ -174,11 +172,12 @@ mod tests {
     }
 
     #[test]
-    fn thousandths_of_a_processor_are_rejected() {
-        for text in ["cpu=500m", "cpus= 1500M", "cpu_cores=0.5m", "mem=1g,gpu=500m"] {
-            assert!(text.parse::<NeedList>().unwrap_err().contains("thousandths"), "{text}");
+    fn thousandths_of_a_processor_are_accepted_with_a_warning() {
+        for (name, amount) in [("cpu", "500m"), ("cpus", " 1500M"), ("cpu_cores", "0.5m")] {
+            assert!(thousandths_warning(name, amount).unwrap().contains("thousandths"), "{name}");
         }
-        for name in ["mem", "scratch", "gpu_mem"] {
+        for name in ["cpu", "mem", "scratch", "gpu_mem"] {
+            assert_eq!(thousandths_warning(name, "500m").is_some(), name == "cpu");
             assert_eq!(format!("{name}=500m").parse::<NeedList>().unwrap().0.get(name), 500 << 20);
         }
     }

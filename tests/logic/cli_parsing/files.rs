@@ -130,10 +130,10 @@ fn a_sweep_mixes_rows_with_and_without_a_gpu() {
         (r#""gpu=0""#, Some("")),
         (r#"{"gpu":0.5}"#, None),
         (r#"{"gpu":-1}"#, None),
-        (r#"{"cpu":"500m"}"#, None),
     ] {
         assert_eq!(needs(need).as_deref(), expected, "{need}");
     }
+    assert_eq!(needs(r#"{"cpu":"500m"}"#).unwrap(), needs(r#"{"cpu":524288000}"#).unwrap());
 }
 
 #[test]
