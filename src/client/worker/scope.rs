@@ -5,6 +5,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
+use std::thread::LocalKey;
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -16,6 +17,8 @@ use crate::client::moment::Moment;
 thread_local! {
     /// The address of the scope whose step this thread is polling, or 0.
     static POLLED: Cell<usize> = const { Cell::new(0) };
+    /// The address of the scope whose async handler this thread is polling, or 0.
+    static HANDLER: Cell<usize> = const { Cell::new(0) };
     /// Counts how often the steps on this thread have learned of an abandonment.
     static NOTICES: Cell<u64> = const { Cell::new(0) };
 }
@@ -34,6 +37,8 @@ pub(super) struct Scope {
 struct State {
     /// Running steps, and saves in flight.
     steps: usize,
+    /// The running steps that began before the worker was stopping.
+    early_steps: usize,
     /// Cursors that are between two saves.
     iterations: usize,
     /// The worker is stopping, so only nested steps start.
@@ -81,11 +86,18 @@ pub(super) enum Work {
 
 /// Counts work as unfinished until this value is dropped.
 #[derive(Debug)]
-pub(super) struct Unfinished(Arc<Scope>, Work);
+pub(super) struct Unfinished {
+    scope: Arc<Scope>,
+    work: Work,
+    is_early_step: bool,
+}
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        self.0.change(|state| *state.count(self.1) -= 1);
+        self.scope.change(|state| {
+            *state.count(self.work) -= 1;
+            state.early_steps -= usize::from(self.is_early_step);
+        });
     }
 }
 
@@ -99,12 +111,12 @@ impl Drop for ScopeGuard {
     }
 }
 
-/// Restores [`POLLED`] on drop, also after a panic.
-struct Polled(usize);
+/// Restores [`POLLED`] or [`HANDLER`] on drop, also after a panic.
+struct Polled(&'static LocalKey<Cell<usize>>, usize);
 
 impl Drop for Polled {
     fn drop(&mut self) {
-        POLLED.set(self.0);
+        self.0.set(self.1);
     }
 }
 
@@ -116,6 +128,15 @@ impl Scope {
     /// Runs a handler, and then waits up to `kill_after` for its unfinished steps. Returns `None`
     /// if the attempt was interrupted.
     pub(super) async fn run<T>(&self, handler: impl Future<Output = T>) -> Option<T> {
+        // This block owns the handler, so that the handler is dropped before the wait below.
+        let handler = async move {
+            let mut handler = pin!(handler);
+            poll_fn(|cx| {
+                let _outer = Polled(&HANDLER, HANDLER.replace(self.address()));
+                handler.as_mut().poll(cx)
+            })
+            .await
+        };
         let result = match select(pin!(self.interrupted()), pin!(handler)).await {
             Either::Left(_) => None,
             Either::Right((result, _)) => Some(result),
@@ -176,25 +197,31 @@ impl Scope {
     /// Counts work as unfinished. Returns `None` if it must not start.
     pub(super) fn begin(self: &Arc<Self>, work: Work) -> Option<Unfinished> {
         let is_nested = self.is_in_step();
+        let is_in_handler = HANDLER.get() == self.address();
         self.change(|state| {
             let is_over = state.is_closed || state.is_abandoned;
             if is_over || (state.is_handler_gone && !is_nested) {
                 return None;
             }
-            // The enclosing step would be repeated if its nested steps were held back.
-            if state.is_stopping && !is_nested {
+            // The enclosing step would be repeated if its nested steps were held back. A step may
+            // also be waiting for another task or thread. Only early steps count for that, or else
+            // overlapping parallel steps would admit each other forever.
+            let may_be_nested = is_nested || (!is_in_handler && state.early_steps > 0);
+            if state.is_stopping && !may_be_nested {
                 state.is_paused = true;
                 return None;
             }
             *state.count(work) += 1;
-            Some(Unfinished(Arc::clone(self), work))
+            let is_early_step = matches!(work, Work::Step) && !state.is_stopping;
+            state.early_steps += usize::from(is_early_step);
+            Some(Unfinished { scope: Arc::clone(self), work, is_early_step })
         })
     }
 
     /// Counts a save as unfinished. Its work is done, so it is never held back.
     pub(super) fn begin_save(self: &Arc<Self>) -> Unfinished {
         self.state().steps += 1;
-        Unfinished(Arc::clone(self), Work::Step)
+        Unfinished { scope: Arc::clone(self), work: Work::Step, is_early_step: false }
     }
 
     /// Runs the work of a step. Returns `None` if the work has learned of an abandonment, or
@@ -202,7 +229,7 @@ impl Scope {
     pub(super) async fn run_step<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let (mut work, mut is_notified) = (pin!(work), false);
         let work = poll_fn(|cx| {
-            let _outer = Polled(POLLED.replace(self.address()));
+            let _outer = Polled(&POLLED, POLLED.replace(self.address()));
             let notices = NOTICES.get();
             let output = work.as_mut().poll(cx);
             is_notified |= NOTICES.get() != notices;

@@ -121,6 +121,15 @@ async fn deployed(job: Context, name: String, events: Events) -> Result<(), Fail
             job.step("outer", || async { step(1, "!go").await.and(step(2, "!go").await) }).await?;
             step(3, "!go").await
         }
+        "spawned" => {
+            let (own_job, own_events) = (job.clone(), events.clone());
+            let inner = async move {
+                own_events.step(&own_job, "spawned1".into(), "!go").await?;
+                own_events.step(&own_job, "spawned2".into(), "!go").await
+            };
+            job.step("outer", || async_std::task::spawn(inner)).await?;
+            step(3, "!go").await
+        }
         "parallel" => {
             let fast = async { step(2, "!go").await.and(step(3, "!go").await) };
             try_join!(step(1, "!slow"), fast).map(drop)
@@ -199,6 +208,13 @@ async fn a_job_with_an_interruption_limit_gets_the_whole_grace() {
     let (status, effects) = after_deploy("rust-limited", job("limited").interruptions(0)).await;
     assert_eq!(status, Status::Completed);
     assert_eq!(effects, ["limited1", "limited2"]);
+}
+
+#[tokio::test]
+async fn a_nested_step_in_a_spawned_task_is_not_held_back() {
+    let (status, effects) = after_deploy("rust-spawned", job("spawned")).await;
+    assert_eq!(status, Status::Pending);
+    assert_eq!(effects, ["spawned1", "spawned2"]);
 }
 
 /// Runs a step that finishes only after the attempt is abandoned.
