@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -116,12 +115,7 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
         return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
     }
-    if attempt.stopping_worker().is_some() {
-        // An error would let a script without `set -e` continue. The worker ends this process.
-        loop {
-            std::thread::park();
-        }
-    }
+    attempt.wait_if_stopping();
     // Without the name, the step gets no more time than other background processes.
     let _is_named = rustix::thread::set_name(RUNNING_NAME).is_ok();
     let started = clock::monotonic();
@@ -154,10 +148,7 @@ pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Out
         }
         let value = Bytes::copy_from_slice(value.as_bytes());
         attempt.until_decided(|| client.save_cursor(attempt.id, name, value.clone()))?;
-        if let Some(mut worker) = attempt.stopping_worker() {
-            // The worker ends this process, unless it has already signalled the script.
-            let _is_released = io::copy(&mut worker, &mut io::sink()).is_ok();
-        }
+        attempt.wait_if_stopping();
         return Ok(Exit::Ok);
     }
     let (id, fence) = attempt.id;
@@ -180,11 +171,13 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Connects to a worker that wants the attempt to end here. Inside a step it does not, because
-    /// that step would be repeated.
-    fn stopping_worker(&self) -> Option<UnixStream> {
+    /// Waits for a stopping worker to end this process. Returns inside a step, which would be
+    /// repeated, and if the worker has already signalled the script, which may be cleaning up.
+    fn wait_if_stopping(&self) {
         let is_nested = std::env::var(ENV_STEP).is_ok_and(|it| it == self.id.1.to_string());
-        if is_nested { None } else { stopping_worker(self.id.1) }
+        if !is_nested && let Some(mut worker) = stopping_worker(self.id.1) {
+            let _is_released = io::copy(&mut worker, &mut io::sink()).is_ok();
+        }
     }
 
     /// Repeats a request until the cluster decides it, unless `--timeout` is set. The attempt's

@@ -2,7 +2,8 @@
 //!
 //! A stopping worker listens on an abstract socket for each attempt. Before new work, `raftq step`
 //! and `raftq cursor` try that socket, and wait if it exists. Once all of an attempt's processes
-//! wait like that, or for their children, the worker interrupts the attempt.
+//! wait like that, or for their children, the worker interrupts the attempt. Other processes, such
+//! as `tee` or a parallel cursor loop, delay that only for a few seconds after the last step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -34,6 +35,9 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// for a moment between two commands.
 const IDLE_SCANS: u32 = 2;
 
+/// The number of scans, about 5 s, for which processes other than steps delay an interruption.
+const STEPLESS_SCANS: u32 = 50;
+
 /// Maximum number of processes in a scan, and of ancestors.
 const PROCESSES_MAX: usize = 4096;
 
@@ -61,8 +65,11 @@ pub(crate) fn stopping_worker(fence: Fence) -> Option<net::UnixStream> {
 
 /// Returns whether `raftq step` is at work in any of these process trees.
 pub(super) fn is_running(roots: &[Pid]) -> bool {
-    let is_step = |pid: &Pid| proc::name_of(*pid).as_bytes() == RUNNING_NAME.to_bytes();
-    live_processes(roots.to_vec()).iter().map(|(pid, _)| pid).any(is_step)
+    live_processes(roots.to_vec()).iter().any(|(pid, _)| is_running_step(*pid))
+}
+
+fn is_running_step(pid: Pid) -> bool {
+    proc::name_of(pid).as_bytes() == RUNNING_NAME.to_bytes()
 }
 
 /// Returns the live processes of these trees, each with whether it has a live child.
@@ -95,24 +102,28 @@ impl StopListener {
         Ok(Self { listener, guard, fence, waiting: BTreeMap::new() })
     }
 
-    /// Waits until the attempt does nothing but wait between steps.
+    /// Waits until the attempt is waiting between steps.
     pub(super) async fn until_idle(&mut self) -> io::Result<()> {
         self.accept().await?;
-        let mut idle_scans = 0;
-        while idle_scans < IDLE_SCANS {
+        let (mut idle_scans, mut stepless_scans) = (0, 0);
+        while idle_scans < IDLE_SCANS && stepless_scans < STEPLESS_SCANS {
             let scan_at = Moment::now().after(SCAN_INTERVAL);
             while let Some(accepted) = clock::within(scan_at, self.accept()).await {
                 accepted?;
             }
             let (guard, fence) = (self.guard.clone(), self.fence);
             let waiting = self.waiting.keys().copied().collect();
-            let is_idle = tasks::spawn_blocking(move || is_idle(&guard, fence, &waiting)).await;
-            idle_scans = if is_idle { idle_scans + 1 } else { 0 };
+            let found = tasks::spawn_blocking(move || scan(&guard, fence, &waiting)).await;
+            (idle_scans, stepless_scans) = match found {
+                Activity::Idle => (idle_scans + 1, stepless_scans + 1),
+                Activity::Stepless => (0, stepless_scans + 1),
+                Activity::Busy => (0, 0),
+            };
         }
         Ok(())
     }
 
-    /// Closes all further connections, so that a signal handler in the script can save a cursor.
+    /// Closes all further connections, so that a signal handler in the script can save its work.
     pub(super) async fn dismiss(&self) -> io::Result<Infallible> {
         loop {
             self.listener.accept().await?;
@@ -132,12 +143,27 @@ impl StopListener {
     }
 }
 
-fn is_idle((guard, name): &(Pid, String), fence: Fence, waiting: &BTreeSet<i32>) -> bool {
+/// What the processes of an attempt are doing.
+enum Activity {
+    /// Each process waits between steps, or for its children.
+    Idle,
+    /// A process waits between steps and no step is running, but other processes are.
+    Stepless,
+    Busy,
+}
+
+fn scan((guard, name): &(Pid, String), fence: Fence, waiting: &BTreeSet<i32>) -> Activity {
     let mut roots = proc::children_of(*guard);
     roots.retain(|pid| proc::fence_below(*pid, name) == Some(fence));
     let processes = live_processes(roots);
-    (1..PROCESSES_MAX).contains(&processes.len())
-        && processes
-            .iter()
-            .all(|(pid, is_parent)| *is_parent || waiting.contains(&pid.as_raw_pid()))
+    let is_waiting = |pid: Pid| waiting.contains(&pid.as_raw_pid());
+    if processes.len() >= PROCESSES_MAX || !processes.iter().any(|(pid, _)| is_waiting(*pid)) {
+        Activity::Busy
+    } else if processes.iter().all(|(pid, is_parent)| *is_parent || is_waiting(*pid)) {
+        Activity::Idle
+    } else if processes.iter().any(|(pid, _)| is_running_step(*pid)) {
+        Activity::Busy
+    } else {
+        Activity::Stepless
+    }
 }

@@ -193,6 +193,21 @@ fn a_script_with_an_interruption_limit_gets_the_whole_grace() {
 }
 
 #[test]
+fn a_pipeline_does_not_keep_a_script_waiting_between_steps() {
+    let (status, notes) = after_deploy("steps pipeline", &[], ":", "raftq step b -- note b | cat");
+    assert_eq!(status, "pending");
+    assert_eq!(notes, ["a"]);
+}
+
+#[test]
+fn a_trap_can_run_a_step_during_a_shutdown() {
+    let (options, trap) = (["--kill-after", "10m"], "trap 'raftq step c -- note c; exit 1' TERM");
+    let (status, notes) = after_deploy("steps trap", &options, trap, "raftq step b -- note b");
+    assert_eq!(status, "pending");
+    assert_eq!(notes, ["a", "c"]);
+}
+
+#[test]
 fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
     let mut deploy = Deploy::start("steps kill-after", "0s");
     let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
