@@ -217,6 +217,29 @@ async fn a_nested_step_in_a_spawned_task_is_not_held_back() {
     assert_eq!(effects, ["spawned1", "spawned2"]);
 }
 
+#[tokio::test]
+async fn parallel_cursor_loops_each_reach_a_save() {
+    let ((_cluster, client), events) = (start("rust-two-cursors"), Events::default());
+    let worker = worker(&client, &events, |job, name, events| async move {
+        let run = |name: &str| deployed(job.clone(), name.into(), events.clone());
+        match name.as_str() {
+            "both" => try_join!(run("endless"), run("cursor")).map(drop),
+            _ => {
+                events.add("!alone");
+                run("endless").await
+            }
+        }
+    });
+    let running = Running::start(worker.grace(HOUR));
+    let id = submit(&client, job("both").kill_after(HOUR)).await;
+    events.until("cursor1").await;
+    let alone = submit(&client, job("alone")).await;
+    events.until("!alone").await;
+    running.stop(&client, alone, async { events.add("!go") }).await;
+    assert_eq!(events.effects(), ["cursor1"]);
+    assert!(saved(&client, id).await.iter().any(|name| name == "next"));
+}
+
 /// Runs a step that finishes only after the attempt is abandoned.
 async fn late(job: Context, name: String, events: Events) -> Result<(), Failure> {
     let work = || async {
