@@ -249,9 +249,9 @@ mod tests {
             reasons: Vec::new(),
         };
         let delayed = Reason::Delayed { until_ms: Millis(160_000) };
-        let later = explanation.advanced_to(Millis(150_000));
+        let later = explanation.as_of(Millis(150_000));
         assert_eq!(later.sentence(&delayed), "It is scheduled to start in 10.0s.");
-        assert_eq!(later.clone().advanced_to(Millis(5)), later);
+        assert_eq!(later.clone().as_of(Millis(5)), later);
     }
 
     #[test]
