@@ -6,15 +6,15 @@ use std::process::ExitCode;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use clap::error::{ContextKind, ErrorKind};
-use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::cli::config::flags;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
+use crate::cli::submit::placement::warn_about_needs;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::{CommandLine, GROUPS, MainCommand, backup, dispatch, help};
-use crate::format::resources::thousandths_warning;
 use crate::jobs::terminal::printable;
 use crate::worker::guard::reset_inherited_signals;
 
@@ -83,20 +83,6 @@ fn parse(args: Vec<OsString>) -> Result<CommandLine, clap::Error> {
     warn_about_needs(&matches);
     CommandLine::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut CommandLine::command()))
-}
-
-/// Warns about `--need cpu=500m` in any subcommand. The parsed value no longer has its unit.
-fn warn_about_needs(matches: &ArgMatches) {
-    if let Some((_, subcommand)) = matches.subcommand() {
-        warn_about_needs(subcommand);
-    }
-    let Ok(Some(lists)) = matches.try_get_raw("need") else { return };
-    for pair in lists.flat_map(|list| list.to_str().unwrap_or_default().split(',')) {
-        let need = pair.split_once('=');
-        if let Some(warning) = need.and_then(|(name, amount)| thousandths_warning(name, amount)) {
-            narrate(&format!("raftq: warning: --need {warning}"));
-        }
-    }
 }
 
 /// Returns whether a subcommand only displays data. Losing such output is harmless.

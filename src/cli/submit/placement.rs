@@ -1,6 +1,6 @@
-//! CSV placeholders in `--queue`, `--tag`, `--slots` and `--need`, which say where a job runs.
+//! The text of `--queue`, `--tag`, `--slots` and `--need`, which say where a job runs.
 //!
-//! These flags have types that cannot hold a placeholder. So their parsers accept one, and
+//! These flags have types that cannot hold a CSV placeholder. So their parsers accept one, and
 //! [`Placement`] takes the text from the command line.
 
 use std::fmt::Display;
@@ -10,9 +10,9 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::submit::SubmitArgs;
 use crate::cli::submit::word::Word;
-use crate::cli::support::exit::Failure;
+use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
-use crate::format::resources::NeedList;
+use crate::format::resources::{NeedList, thousandths_warning};
 use crate::jobs::resources::Needs;
 use crate::types::{QueueName, Tag};
 
@@ -56,6 +56,20 @@ pub(crate) struct Placement<T = String> {
 
 pub(super) static NO_PLACEMENT: Placement =
     Placement { queue: Vec::new(), tags: Vec::new(), slots: Vec::new(), needs: Vec::new() };
+
+/// Warns about `--need cpu=500m` in any subcommand. The parsed value no longer has its unit.
+pub(in crate::cli) fn warn_about_needs(matches: &ArgMatches) {
+    if let Some((_, subcommand)) = matches.subcommand() {
+        warn_about_needs(subcommand);
+    }
+    let Ok(Some(lists)) = matches.try_get_raw("need") else { return };
+    for pair in lists.flat_map(|list| list.to_str().unwrap_or_default().split(',')) {
+        let need = pair.split_once('=');
+        if let Some(warning) = need.and_then(|(name, amount)| thousandths_warning(name, amount)) {
+            narrate(&format!("raftq: warning: --need {warning}"));
+        }
+    }
+}
 
 /// No valid value of these flags has a brace.
 fn is_template(text: &str) -> bool {
