@@ -18,9 +18,10 @@ use async_std::channel::{self, Receiver, Sender};
 use futures::StreamExt;
 use futures::future::{Either, select};
 
+use crate::clock;
+use crate::tasks;
 use crate::types::{TICK_MS, Ticks};
 use crate::wire::message::Refusal;
-use crate::{clock, tasks};
 
 /// A longer pause is a stall. It equals the time that a request has to commit.
 const STALL_TICKS: u64 = 5_000 / TICK_MS;
