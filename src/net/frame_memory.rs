@@ -81,7 +81,8 @@ impl Decoder for GuardedCodec {
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let frame = self.codec.decode(buffer)?;
-        // The buffer would otherwise keep the frame's allocation, uncounted, until the client leaves.
+        // The buffer would otherwise keep the frame's allocation, uncounted, until the client
+        // leaves.
         if self.budget.is_some()
             && frame.as_ref().is_some_and(|it| it.body.len() > PARTIAL_FREE_BYTES)
         {

@@ -105,8 +105,9 @@ impl Raft {
         self.flow.committed.bytes_per_s(self.now)
     }
 
-    /// On a leader, returns the present and future voters that are behind by both time and size, with
-    /// the bytes that each stores per second. One whose syncs are merely late lacks too little.
+    /// On a leader, returns the present and future voters that are behind by both time and size,
+    /// with the bytes that each stores per second. One whose syncs are merely late lacks too
+    /// little.
     pub(crate) fn lagging_voters(&self) -> impl Iterator<Item = (NodeId, u64)> {
         let lacks_much = |peer: &Peer| {
             peer.inflight_bytes >= self.flow.window_bytes_min

@@ -152,8 +152,8 @@ impl Raft {
         self.applied_index.next() < self.leading.first_index
     }
 
-    /// On a new leader, returns the term of its predecessor. No leader of a term between the two has
-    /// committed an entry, because this log would have it.
+    /// On a new leader, returns the term of its predecessor. No leader of a term between the two
+    /// has committed an entry, because this log would have it.
     #[cfg(feature = "server")]
     pub(crate) fn previous_leader_term(&self) -> Option<Term> {
         self.log.term_at(self.leading.first_index.prev())

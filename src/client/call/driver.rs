@@ -85,8 +85,8 @@ pub(in crate::client) async fn call(
     retries.await
 }
 
-/// Like [`call`], for a request that a node relays. To prevent loops, no follower is asked to forward
-/// it again.
+/// Like [`call`], for a request that a node relays. To prevent loops, no follower is asked to
+/// forward it again.
 pub(in crate::client) async fn relay(
     pool: &Arc<Pool>,
     request: Arc<Request>,

@@ -134,7 +134,8 @@ pub(crate) mod cron {
         #[arg(long)]
         pub all: bool,
 
-        /// Apply the file even if it looks truncated, or would remove or overwrite all of its crons.
+        /// Apply the file even if it looks truncated, or would remove or overwrite all of its
+        /// crons.
         #[arg(long)]
         pub force: bool,
     }

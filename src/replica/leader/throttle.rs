@@ -1,8 +1,8 @@
 //! Slows writes down while a voter, or a learner that will become one, catches up.
 //!
 //! Writes otherwise run as fast as a majority stores them, which leaves no bandwidth to close a
-//! gap. While a voter is behind, the leader therefore lets the log grow at half of the rate at which
-//! that voter stores it.
+//! gap. While a voter is behind, the leader therefore lets the log grow at half of the rate at
+//! which that voter stores it.
 //!
 //! A bad node must not cost more than half of the cluster's rate. That rate changes with the load
 //! and with the number of followers that share the link, so it is measured again in every cycle:

@@ -107,8 +107,8 @@ impl Liveness {
     }
 
     /// Shortens the leases of the previous leader's [`Self::silent_workers`], unless they have
-    /// contacted this leader. The silence counts back from `now`, and not from the election, because
-    /// a partitioned leader measures it after its successor has started.
+    /// contacted this leader. The silence counts back from `now`, and not from the election,
+    /// because a partitioned leader measures it after its successor has started.
     pub(super) fn continue_silence(
         &mut self,
         silent_ms: &[(WorkerId, Incarnation, u64)],

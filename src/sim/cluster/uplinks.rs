@@ -94,7 +94,8 @@ impl World {
         let stalls = bytes > MTU_BYTES && self.uplinks.stalling.contains(&(link.from, link.to));
         let is_limited = bytes > 0 && self.network.bandwidth.at(self.now).is_some();
         if link.is_bulk {
-            // A transfer sends one chunk at a time, so a waiting one belongs to an earlier transfer.
+            // A transfer sends one chunk at a time, so a waiting one belongs to an earlier
+            // transfer.
             self.uplinks.queues.remove(&link);
         }
         if !stalls && !is_limited && !self.uplinks.queues.contains_key(&link) {

@@ -121,8 +121,8 @@ pub enum Foreign {
 /// The built-in worker's record of its guard process (`worker/orphans.rs`). It holds no queue data.
 pub const GUARD: &str = "guard";
 
-/// The files of a node that hold no queue data: the lock, the local socket, and the built-in worker's
-/// guard record, process secret, unsent reports and full output.
+/// The files of a node that hold no queue data: the lock, the local socket, and the built-in
+/// worker's guard record, process secret, unsent reports and full output.
 const AUXILIARY: [&str; 6] = [identity::LOCK, "raftq.sock", GUARD, "process", "worker", "output"];
 
 /// The names in a directory, by kind.
