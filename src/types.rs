@@ -118,8 +118,11 @@ impl Level {
     /// The level after that of version 0.2.0. `docs/levels.md` lists what it changes.
     pub const RESILIENCE: Self = Self(8);
 
+    /// The level after that of version 0.3.0. `docs/levels.md` lists what it changes.
+    pub const PLACEMENT: Self = Self(9);
+
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self::RESILIENCE;
+    pub const NEWEST: Self = Self::PLACEMENT;
 
     /// Returns the next level.
     #[must_use]
