@@ -318,6 +318,20 @@ impl Job {
         self.with_setup(|setup| setup.stdin = Some(input.into()))
     }
 
+    /// Writes the command's stdout to a file on its host, instead of storing it with the job. The
+    /// path is relative to the command's directory, and may contain `{id}` and `{attempt}`. Write
+    /// `{{` or `}}` for a brace. Requires cluster level 9.
+    #[must_use]
+    pub fn stdout(self, path: impl Into<String>) -> Self {
+        self.with_setup(|setup| setup.stdout_path = Some(path.into()))
+    }
+
+    /// Like [`Job::stdout`], for stderr. Both may name the same file.
+    #[must_use]
+    pub fn stderr(self, path: impl Into<String>) -> Self {
+        self.with_setup(|setup| setup.stderr_path = Some(path.into()))
+    }
+
     fn with_setup(mut self, change: impl FnOnce(&mut Setup)) -> Self {
         let mut setup = self.options.setup.take().map(Arc::unwrap_or_clone).unwrap_or_default();
         change(&mut setup);

@@ -229,6 +229,27 @@ pub struct JobOptions {
     #[schemars(with = "Option<Pairs>")]
     pub env: Option<Vec<Variable>>,
 
+    /// Write the command's stdout to this file on its host, instead of storing it with the job. The
+    /// path is relative to the command's directory, and may contain {id} and {attempt}. Each
+    /// attempt overwrites the file.
+    #[arg(long, value_name = "PATH")]
+    #[serde(alias = "stdout_path")]
+    pub stdout: Option<String>,
+
+    /// Write the command's stderr to this file, which may be the same as for stdout.
+    #[arg(long, value_name = "PATH")]
+    #[serde(alias = "stderr_path")]
+    pub stderr: Option<String>,
+
+    /// The caller's directory, which `--here` sets and `chdir` overrides.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub inherited_dir: Option<String>,
+    /// The caller's variables, which `--here` sets and `env` overrides.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub inherited_env: Option<Arc<BTreeMap<String, String>>>,
+
     /// Time between SIGTERM and SIGKILL, up to 1h [default: 5s].
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     #[serde(alias = "kill_after", deserialize_with = "from_str")]
@@ -428,6 +449,10 @@ impl JobOptions {
                 .into_iter()
                 .chain(self.env)
                 .reduce(|all, own| [all, own].concat()),
+            stdout: self.stdout.or_else(|| defaults.stdout.clone()),
+            stderr: self.stderr.or_else(|| defaults.stderr.clone()),
+            inherited_dir: self.inherited_dir.or_else(|| defaults.inherited_dir.clone()),
+            inherited_env: self.inherited_env.or_else(|| defaults.inherited_env.clone()),
             kill_after: self.kill_after.or(defaults.kill_after),
             ok_codes: self.ok_codes.or_else(|| defaults.ok_codes.clone()),
             final_codes: self.final_codes.or_else(|| defaults.final_codes.clone()),
@@ -520,7 +545,7 @@ impl JobOptions {
                     .into(),
             );
         }
-        let mut env = BTreeMap::new();
+        let mut env = self.inherited_env.as_deref().cloned().unwrap_or_default();
         for Variable { name, value } in self.env.iter().flatten() {
             let value = value
                 .clone()
@@ -531,8 +556,10 @@ impl JobOptions {
             lists.iter().flatten().flat_map(|codes| &codes.0).copied().collect()
         };
         Ok(Setup {
-            chdir: self.chdir.clone(),
+            chdir: self.chdir.clone().or_else(|| self.inherited_dir.clone()),
             env,
+            stdout_path: self.stdout.clone(),
+            stderr_path: self.stderr.clone(),
             kill_after_ms: self.kill_after.map(|pause| pause.0),
             ok_codes: set(&self.ok_codes),
             final_codes: set(&self.final_codes),
@@ -579,12 +606,17 @@ impl JobOptions {
         flag("on-failure", shown(&self.on_failure));
         flag("chdir", shown(&self.chdir));
         self.env.iter().flatten().for_each(|variable| flag("env", Some(variable)));
+        flag("stdout", shown(&self.stdout));
+        flag("stderr", shown(&self.stderr));
         flag("kill-after", shown(&self.kill_after));
         self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
         self.final_codes.iter().flatten().for_each(|codes| flag("final-codes", Some(codes)));
         flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
         if self.at_most_once == Some(true) {
             flags.push_str(" --at-most-once");
+        }
+        if self.inherited_env.is_some() {
+            flags.push_str(" --here");
         }
         if self.replace == Some(true) {
             flags.push_str(" --replace");
@@ -608,6 +640,7 @@ pub(crate) fn json_for_copy(options: &Options) -> Map<String, Value> {
             "delay_ms" => "in".into(),
             "timeout_ms" => "job-timeout".into(),
             "tags" => "tag".into(),
+            "stdout_path" | "stderr_path" => name.trim_end_matches("_path").into(),
             _ => name.trim_end_matches("_ms").replace('_', "-"),
         };
         let value = match value {

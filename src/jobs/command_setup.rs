@@ -5,12 +5,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::de::{Error, MapAccess, Visitor};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::lease::Lease;
+use crate::jobs::output_path;
 use crate::jobs::resources::Needs;
+use crate::msgpack::MAP_ENTRIES_MAX;
 use crate::types::Level;
 
 pub use crate::compat::assignment::JobDetails;
@@ -18,16 +20,18 @@ pub use crate::compat::assignment::JobDetails;
 /// The longest path that Linux accepts.
 pub const CHDIR_BYTES_MAX: usize = 4095;
 
-pub const ENV_COUNT_MAX: usize = 128;
-
-const _: () = assert!(ENV_COUNT_MAX <= crate::msgpack::MAP_ENTRIES_MAX);
+/// Variables that do not fit a map are encoded as the list `env_list`, which requires level 9.
+pub const ENV_COUNT_MAX: usize = 1024;
 
 /// Older releases (up to level 6) accept at most this many variables. Those releases reject a frame
 /// that contains a larger map.
 pub(crate) const ENV_COUNT_MAX_LEVEL_6: usize = 64;
 
 /// Maximum total length of the names and values of all variables.
-pub const ENV_BYTES_MAX: usize = 32 << 10;
+pub const ENV_BYTES_MAX: usize = 120 << 10;
+
+/// The same limit below level 9.
+const ENV_BYTES_MAX_LEVEL_8: usize = 32 << 10;
 
 /// The limit is small because every node keeps a job's input in memory until the job is purged.
 pub const STDIN_BYTES_MAX: usize = 64 << 10;
@@ -52,12 +56,16 @@ const SETUP_BYTES: usize = 192;
 /// The overhead of each variable in bytes, in addition to its name and value.
 const VARIABLE_BYTES: usize = 128;
 
+/// The overhead of an output path in bytes.
+const PATH_BYTES: usize = 32;
+
 /// Maximum length of a variable name in an error message.
 const QUOTED_CHARS_MAX: usize = 64;
 
 /// Declares [`Setup`] from one row per option: its name, type and default, and these columns.
 ///
 /// - `read_by`: a function that deserializes the value, if the type's own would be unbounded.
+/// - `alias`: another key that the value may have.
 /// - `payloads`: whether a payload job may set the option.
 /// - `cluster`: whether the cluster applies the option. A worker then does not get the option, but
 ///   what the cluster has granted: see [`JobDetails`].
@@ -66,15 +74,19 @@ macro_rules! setup {
     ($(
         $(#[$attribute:meta])*
         $name:ident: $type:ty = $none:expr,
-        $(read_by: $read:literal,)? payloads: $payloads:literal, cluster: $cluster:literal,
-        level: $level:ident;
+        $(read_by: $read:literal,)? $(alias: $alias:literal,)?
+        payloads: $payloads:literal, cluster: $cluster:literal, level: $level:ident;
     )*) => {
         /// How a command is run.
         #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
         #[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
         #[serde(default)]
         pub struct Setup {
-            $($(#[$attribute])* $(#[serde(deserialize_with = $read)])? pub $name: $type,)*
+            $(
+                $(#[$attribute])*
+                $(#[serde(deserialize_with = $read)])? $(#[serde(alias = $alias)])?
+                pub $name: $type,
+            )*
             /// Set only in an assignment, which serializes these details as keys of its own.
             #[serde(skip)]
             pub job: JobDetails,
@@ -120,7 +132,7 @@ macro_rules! setup {
 
             /// Returns the lowest level that supports this setup.
             pub(crate) fn level(&self) -> Level {
-                let mut level = Level::COMMANDS;
+                let mut level = self.env_level();
                 $(if self.$name != Self::NONE.$name {
                     level = level.max(Level::$level);
                 })*
@@ -134,7 +146,11 @@ macro_rules! setup {
                 let count = 0 $(+ usize::from(self.$name != Self::NONE.$name))*;
                 let mut map = serializer.serialize_map(Some(count))?;
                 $(if self.$name != Self::NONE.$name {
-                    map.serialize_entry(stringify!($name), &self.$name)?;
+                    if stringify!($name) == "env" && self.has_env_list() {
+                        map.serialize_entry("env_list", &self.env_list())?;
+                    } else {
+                        map.serialize_entry(stringify!($name), &self.$name)?;
+                    }
                 })*
                 map.end()
             }
@@ -145,7 +161,7 @@ macro_rules! setup {
         #[derive(Deserialize)]
         #[serde(remote = "Setup", default = "Setup::default", deny_unknown_fields)]
         struct KnownSetup {
-            $($(#[serde(deserialize_with = $read)])? $name: $type,)*
+            $($(#[serde(deserialize_with = $read)])? $(#[serde(alias = $alias)])? $name: $type,)*
             #[serde(skip)]
             job: JobDetails,
         }
@@ -158,7 +174,7 @@ setup! {
         payloads: false, cluster: false, level: COMMANDS;
     /// Variables that extend or override the worker's environment.
     env: BTreeMap<String, String> = BTreeMap::new(),
-        read_by: "variables", payloads: false, cluster: false, level: COMMANDS;
+        read_by: "variables", alias: "env_list", payloads: false, cluster: false, level: COMMANDS;
     /// Milliseconds between `SIGTERM` and `SIGKILL`, or `None` for the worker's default.
     kill_after_ms: Option<u64> = None,
         payloads: true, cluster: false, level: COMMANDS;
@@ -189,6 +205,12 @@ setup! {
     #[cfg_attr(feature = "server", schemars(with = "BTreeMap<String, u64>"))]
     need: Needs = Needs::NONE,
         payloads: true, cluster: true, level: RESILIENCE;
+    /// The file that receives the command's stdout. Requires level 9.
+    stdout_path: Option<String> = None,
+        payloads: false, cluster: false, level: PLACEMENT;
+    /// The file that receives the command's stderr. Requires level 9.
+    stderr_path: Option<String> = None,
+        payloads: false, cluster: false, level: PLACEMENT;
 }
 
 impl Setup {
@@ -217,6 +239,9 @@ impl Setup {
     #[must_use]
     pub fn payload_fault(&self) -> Option<String> {
         (*self != self.for_payload()).then(|| {
+            if self.output_paths().next().is_some() {
+                return "the options stdout and stderr are for commands only".into();
+            }
             "the options chdir, env and stdin are for commands only: put the data that the job \
              needs into the payload"
                 .into()
@@ -233,6 +258,10 @@ impl Setup {
                 "chdir: the path must be 1 to {CHDIR_BYTES_MAX} bytes long and contain no zero \
                  byte"
             ));
+        }
+        let path_fault = |(name, path)| Some(format!("{name}: {}", output_path::fault(path)?));
+        if let Some(fault) = self.output_paths().find_map(path_fault) {
+            return Some(fault);
         }
         let (count, bytes) = (self.env.len(), self.env_bytes());
         if count > ENV_COUNT_MAX || bytes > ENV_BYTES_MAX {
@@ -279,7 +308,29 @@ impl Setup {
         let env = self.env_bytes() + self.env.len() * VARIABLE_BYTES;
         let stdin = self.stdin.as_ref().map_or(0, Bytes::len);
         let codes = 2 * (self.ok_codes.len() + self.final_codes.len());
-        SETUP_BYTES + chdir + env + codes + stdin + self.need.memory()
+        let paths: usize = self.output_paths().map(|(_, path)| PATH_BYTES + path.len()).sum();
+        SETUP_BYTES + chdir + env + codes + stdin + paths + self.need.memory()
+    }
+
+    /// Returns the name and the path of each stream that goes to a file.
+    fn output_paths(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let paths = [("stdout", &self.stdout_path), ("stderr", &self.stderr_path)];
+        paths.into_iter().filter_map(|(name, path)| Some((name, path.as_deref()?)))
+    }
+
+    fn has_env_list(&self) -> bool {
+        self.env.len() > MAP_ENTRIES_MAX
+    }
+
+    fn env_list(&self) -> Vec<String> {
+        self.env.iter().map(|(name, value)| format!("{name}={value}")).collect()
+    }
+
+    fn env_level(&self) -> Level {
+        match self.has_env_list() || self.env_bytes() > ENV_BYTES_MAX_LEVEL_8 {
+            true => Level::PLACEMENT,
+            false => Level::COMMANDS,
+        }
     }
 
     fn env_bytes(&self) -> usize {
@@ -325,21 +376,37 @@ fn variables<'de, D: Deserializer<'de>>(
         type Value = BTreeMap<String, String>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a map from variable names to values")
+            f.write_str("a map from variable names to values, or a list of NAME=VALUE")
         }
 
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut env = BTreeMap::new();
             while let Some((name, value)) = map.next_entry()? {
-                if env.len() == ENV_COUNT_MAX {
-                    return Err(A::Error::custom(format!(
-                        "env: at most {ENV_COUNT_MAX} variables are allowed"
-                    )));
-                }
-                env.insert(name, value);
+                add_variable(&mut env, name, value).map_err(A::Error::custom)?;
+            }
+            Ok(env)
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+            let mut env = BTreeMap::new();
+            while let Some(text) = list.next_element::<String>()? {
+                let invalid = || A::Error::custom("env_list: expected NAME=VALUE");
+                let (name, value) = text.split_once('=').ok_or_else(invalid)?;
+                add_variable(&mut env, name.into(), value.into()).map_err(A::Error::custom)?;
             }
             Ok(env)
         }
     }
-    deserializer.deserialize_map(Variables)
+    deserializer.deserialize_any(Variables)
+}
+
+fn add_variable(
+    env: &mut BTreeMap<String, String>,
+    name: String,
+    value: String,
+) -> Result<(), String> {
+    if env.len() == ENV_COUNT_MAX {
+        return Err(format!("env: at most {ENV_COUNT_MAX} variables are allowed"));
+    }
+    env.insert(name, value).map_or(Ok(()), |_| Err("env: a variable is set twice".into()))
 }

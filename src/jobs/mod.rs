@@ -22,6 +22,7 @@ pub mod next_step;
 pub mod options;
 pub mod output_layout;
 pub mod output_limit;
+pub(crate) mod output_path;
 pub mod queue_rules;
 pub mod reason;
 pub(crate) mod resources;

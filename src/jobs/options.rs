@@ -462,6 +462,8 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         at_most_once,
         slots,
         need,
+        stdout_path,
+        stderr_path,
         job: _,
     } = setup;
     let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));
@@ -478,6 +480,16 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         ("at_most_once", *at_most_once, Shown::Flag(*at_most_once)),
         ("slots", slots.is_some(), slots.shown()),
         ("need", !need.is_empty(), Shown::Text(need.as_str())),
+        (
+            "stdout_path",
+            stdout_path.is_some(),
+            stdout_path.as_deref().map_or(Shown::Nothing, Shown::Text),
+        ),
+        (
+            "stderr_path",
+            stderr_path.is_some(),
+            stderr_path.as_deref().map_or(Shown::Nothing, Shown::Text),
+        ),
     ];
     rows.into_iter()
 }

@@ -17,6 +17,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::param::page_size;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit};
 
+use crate::jobs::output_path;
 use crate::worker::guard::environment::{Environment, Surroundings};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_mark::Mark;
@@ -130,12 +131,22 @@ impl Launcher {
                 "cannot start '{program}' in the directory {folder}: {error}. The directory must \
                  exist on every node that may run the job"
             )
+        } else if matches!(step, Step::OpenStdout | Step::OpenStderr) {
+            let [stdout, stderr] = output_paths(start).unwrap_or_default();
+            let (name, path) =
+                if step == Step::OpenStdout { ("stdout", stdout) } else { ("stderr", stderr) };
+            let path = folder_of(&found).join(path.unwrap_or_default()).display().to_string();
+            format!(
+                "cannot write {name} to {}: {error}. The command's user must be able to create the \
+                 file on every node that may run the job",
+                cut_text(&path, PROGRAM_BYTES_QUOTED)
+            )
         } else if step == Step::SwitchUser {
             format!("cannot switch to the --run-as user: {error}. Check the node's privileges")
         } else {
             cannot_start(&error)
         };
-        let is_its_own = matches!(step, Step::Chdir | Step::Exec);
+        let is_its_own = !matches!(step, Step::Setup | Step::SwitchUser);
         Err(LaunchError::new(is_its_own && !is_transient(errno.raw_os_error()), text))
     }
 
@@ -159,6 +170,9 @@ impl Launcher {
             env.map(|(name, value)| c_string([name.as_bytes(), value.as_bytes()].join(&b'=')));
         let env = env.collect::<io::Result<Vec<_>>>()?;
         let dir = c_string(found.dir.as_os_str().as_bytes())?;
+        let [stdout_path, stderr_path] =
+            output_paths(start)?.map(|it| it.map(c_string).transpose());
+        let (stdout_path, stderr_path) = (stdout_path?, stderr_path?);
         let user = self.surroundings.user.as_ref().map(User::credentials).transpose()?;
         // Without a mark, a process is identified by its environment.
         let mut limits = vec![Mark { guard: self.guard, fence: start.fence }.limit()];
@@ -173,6 +187,7 @@ impl Launcher {
             path: found.path().as_bytes(),
             dir: &dir,
             stdio: [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()],
+            output_paths: [stdout_path.as_deref(), stderr_path.as_deref()],
             inherited: &self.inherited,
             keeps_inherited: found.inherits_descriptors,
             signals: &self.signals,
@@ -184,6 +199,15 @@ impl Launcher {
         let Some(slot) = table.lock().pid_slot(start.fence) else { return Ok(None) };
         Ok(Some((huge_pages::with_original_setting(|| spawn(&plan, &slot))?, pipes)))
     }
+}
+
+/// Returns the files for the attempt's stdout and stderr.
+fn output_paths(start: &Start) -> io::Result<[Option<String>; 2]> {
+    let fill = |path: Option<&str>| {
+        let filled = path.map(|path| output_path::fill(path, start.job, start.attempt));
+        filled.transpose().map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))
+    };
+    Ok([fill(start.setup.stdout_path.as_deref())?, fill(start.setup.stderr_path.as_deref())?])
 }
 
 fn c_string(bytes: impl Into<Vec<u8>>) -> io::Result<CString> {

@@ -57,6 +57,7 @@ fn try_switch(user: &User) -> io::Result<Option<(Step, Errno)>> {
         path: &[],
         dir: c"",
         stdio: [input.as_fd(), output.as_fd(), output.as_fd()],
+        output_paths: [None; 2],
         inherited: &[],
         keeps_inherited: false,
         signals: &signals_to_reset(),

@@ -19,7 +19,7 @@
 use std::convert::Infallible;
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint, c_void};
 use std::mem::{self, MaybeUninit};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
@@ -65,6 +65,8 @@ pub(super) struct Plan<'a> {
     pub(super) dir: &'a CStr,
     /// stdin, stdout and stderr. All must be above 2.
     pub(super) stdio: [BorrowedFd<'a>; 3],
+    /// The files that replace stdout and stderr, relative to `dir`.
+    pub(super) output_paths: [Option<&'a CStr>; 2],
     /// The result of [`inherited_descriptors`].
     pub(super) inherited: &'a [c_uint],
     /// Whether those descriptors stay open.
@@ -88,6 +90,8 @@ pub(super) enum Step {
     Setup,
     SwitchUser,
     Chdir,
+    OpenStdout,
+    OpenStderr,
     Exec,
 }
 
@@ -157,7 +161,7 @@ impl Report {
     fn get(&self) -> Option<(Step, Errno)> {
         let errno = Some(self.errno.load(Ordering::Acquire)).filter(|errno| *errno != 0)?;
         let number = self.step.load(Ordering::Relaxed);
-        let steps = [Step::SwitchUser, Step::Chdir, Step::Exec];
+        let steps = [Step::SwitchUser, Step::Chdir, Step::OpenStdout, Step::OpenStderr, Step::Exec];
         let step = steps.into_iter().find(|step| *step as u8 == number);
         Some((step.unwrap_or(Step::Setup), Errno::from_raw_os_error(errno)))
     }
@@ -314,6 +318,13 @@ impl Child<'_> {
         if !self.plan.dir.is_empty() {
             chdir(self.plan.dir).map_err(|errno| (Step::Chdir, errno))?;
         }
+        let [stdout, stderr] = self.plan.output_paths;
+        if let Some(path) = stdout {
+            open_output(path).and_then(dup2_stdout).map_err(|errno| (Step::OpenStdout, errno))?;
+        }
+        if let Some(path) = stderr {
+            open_output(path).and_then(dup2_stderr).map_err(|errno| (Step::OpenStderr, errno))?;
+        }
         Err((Step::Exec, self.search_and_exec()))
     }
 
@@ -398,6 +409,12 @@ impl Child<'_> {
     }
 }
 
+/// Creates or empties a file. Appending lets both streams share one file.
+fn open_output(path: &CStr) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::APPEND;
+    open(path, flags | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::from_raw_mode(0o666))
+}
+
 /// Switches permanently to a user, which requires root. The C library's wrappers cannot be used,
 /// because they would signal the guard's threads and wait for them.
 fn switch_user(user: &Credentials) -> Result<(), Errno> {
@@ -459,6 +476,7 @@ mod tests {
             path: path.as_bytes(),
             dir,
             stdio: [null.as_fd(); 3],
+            output_paths: [None; 2],
             inherited: &[],
             keeps_inherited: false,
             signals: &signals_to_reset(),

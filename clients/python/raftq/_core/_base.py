@@ -86,7 +86,7 @@ WORKER_SLOTS_MAX, WORKER_QUEUES_MAX, TAGS_MAX = 4_096, 64, 16
 LEASE_MS_MIN, LEASE_MS_MAX, KILL_AFTER_MS_MAX, KEPT_MAX = 3_000, 86_400_000, 3_600_000, 4_096
 RESOURCES_MAX, DEVICES_MAX, AMOUNT_MAX, MEMORY_BYTES_MIN = 8, 64, 2**53 - 1, 1 << 20
 SETUP = {"chdir", "env", "kill_after", "kill_after_ms", "ok_codes", "final_codes", "stdin", "lease", "lease_ms",
-         "at_most_once", "slots", "need"}  # sent inside the option `setup`
+         "at_most_once", "slots", "need", "stdout", "stderr"}  # sent inside the option `setup`
 OPTIONS = {"priority", "delay_ms", "at_ms", "ttl_ms", "timeout_ms", "retries", "backoff_ms", "backoff_max_ms", "tags",
            "unique", "unique_for_ms", "after", "after_failed", "batch", "hold",
            "interruptions", "replace", "group", "unique_until", "meta", "keep_output", "on_failure", "setup"} | SETUP

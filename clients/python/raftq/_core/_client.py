@@ -216,6 +216,7 @@ class Client:
         `after=[ids]` waits for other jobs (`after_failed="fail"`, `"cancel"` or `"run"`); `hold=True` makes it the
         callback of a batch, and `batch=id` puts a job into that. How a command is run: `chdir="/srv/app"`,
         `env={"NAME": "value"}`, `stdin=b"..."`, `kill_after_ms=30_000`, `ok_codes=[0, 1]`, `final_codes=[2, 65]`.
+        `stdout="{id}.out"` and `stderr=...` write the command's output to files on its host, and need level 9.
         `group="customer 42"` puts the job into a group of its queue. `unique_until="started"` releases the unique key
         when the job starts. `meta={"name": "value"}` is metadata, and `keep_output=1 << 20` keeps a larger result.
 

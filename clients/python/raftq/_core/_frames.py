@@ -511,6 +511,11 @@ def checked_options(options: Map) -> Map:
     plain: Dict[str, Callable[[Any], Any]] = {"chdir": os.fsdecode, "env": dict, "ok_codes": sorted,
                                               "final_codes": sorted}
     setup.update({name: make(setup[name]) for name, make in plain.items() if name in setup})
+    setup.update({f"{name}_path": os.fsdecode(setup.pop(name)) for name in ("stdout", "stderr") if name in setup})
+    if len(setup.get("env", ())) > 128:  # too many for a map (§4)
+        if any("=" in name or not isinstance(value, str) for name, value in setup["env"].items()):
+            raise ValueError("env: names must not contain `=`, and values must be strings")
+        setup["env_list"] = [f"{name}={value}" for name, value in setup.pop("env").items()]
     return {**others, "setup": {**(others.get("setup") or {}), **setup}} if setup else others
 
 
@@ -625,6 +630,8 @@ def level_of(body: Map) -> int:
     jobs = body.get("jobs") or [body]
     options = [job["options"] for job in jobs if isinstance(job, dict) and job.get("options")]
     setups = [each["setup"] for each in options if isinstance(each.get("setup"), dict)]
+    if any("stdout_path" in setup or "stderr_path" in setup or "env_list" in setup for setup in setups):
+        return 9
     if any(setup.get("lease") is not None or setup.get("at_most_once") or setup.get("slots") or setup.get("need")
            for setup in setups):
         return 8

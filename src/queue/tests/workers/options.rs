@@ -104,6 +104,8 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
         "kill_after_ms" => setup.kill_after_ms = Some(0),
         "ok_codes" => setup.ok_codes = [3].into(),
         "final_codes" => setup.final_codes = [4].into(),
+        "stdout_path" => setup.stdout_path = Some("{id}.out".into()),
+        "stderr_path" => setup.stderr_path = Some("{id}.err".into()),
         "stdin" => setup.stdin = Some("input".into()),
         "lease" => (setup.lease, granted.lease_ms) = (Some(Lease::Fixed(9000)), Some(9000)),
         "at_most_once" => (setup.at_most_once, granted.at_most_once) = (true, true),

@@ -1,0 +1,58 @@
+//! The path of a file that receives a command's stdout or stderr, with its placeholders.
+
+use crate::jobs::command_setup::CHDIR_BYTES_MAX;
+use crate::types::JobId;
+
+/// Replaces `{id}` and `{attempt}`. A doubled brace stands for itself.
+pub(crate) fn fill(mut path: &str, id: JobId, attempt: u32) -> Result<String, String> {
+    let (id, attempt) = (id.to_string(), attempt.to_string());
+    let known = [("{{", "{"), ("}}", "}"), ("{id}", id.as_str()), ("{attempt}", attempt.as_str())];
+    let mut filled = String::new();
+    while let Some(at) = path.find(['{', '}']) {
+        let (text, rest) = path.split_at(at);
+        let found = known.iter().find_map(|(name, value)| Some((*value, rest.strip_prefix(name)?)));
+        let (value, rest) = found.ok_or(
+            "unknown placeholder: expected {id}, {attempt}, or {index} in an array. For a brace, \
+             write {{ or }}",
+        )?;
+        filled.extend([text, value]);
+        path = rest;
+    }
+    Ok(filled + path)
+}
+
+/// Returns an error message if the path is invalid.
+pub(super) fn fault(path: &str) -> Option<String> {
+    if path.is_empty() || path.len() > CHDIR_BYTES_MAX || path.contains('\0') {
+        return Some(format!(
+            "the path must be 1 to {CHDIR_BYTES_MAX} bytes long and contain no zero byte"
+        ));
+    }
+    fill(path, JobId([0; 16]), 0).err()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const ID: JobId = JobId([0xab; 16]);
+
+    #[test]
+    fn placeholders_are_filled_and_other_braces_rejected() {
+        assert_eq!(fill("o/{id}.{attempt}", ID, 3), Ok(format!("o/{ID}.3")));
+        assert_eq!(fill("{{id}}{{{attempt}}}", ID, 3), Ok("{id}{3}".into()));
+        for path in ["", "{", "}", "{index}", "{id", "{ID}", "{id}}", "a\0"] {
+            assert!(fault(path).is_some(), "{path}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn escaped_text_stays_text(text in "(\\{|\\}|id|attempt|é){0,12}") {
+            let escaped = text.replace('{', "{{").replace('}', "}}");
+            prop_assert_eq!(fill(&format!("{escaped}{{attempt}}"), ID, 1), Ok(format!("{text}1")));
+        }
+    }
+}
