@@ -223,7 +223,8 @@ impl OutputReader {
     }
 
     fn take_full(&mut self, output: FullOutput) {
-        let FullOutput { status, attempt, fence, worker, from, bytes, running, length } = output;
+        let FullOutput { status, attempt, fence, worker, from, bytes, running, length, .. } =
+            output;
         let was_over = self.over && fence == self.fence;
         if let Some(fence) = fence.filter(|fence| self.fence != Some(*fence)) {
             (self.fence, self.from, self.over) = (Some(fence), 0, false);

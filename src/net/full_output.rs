@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::jobs::access::Pass;
-use crate::jobs::job::Status;
-use crate::net::output_source::{FullOutputs, Printed};
+use crate::jobs::job::{OUTPUT_BYTES_MAX, Status};
+use crate::net::output_source::FullOutputs;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
 use crate::queue::index::ready_lines::Class;
@@ -16,7 +16,8 @@ use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::types::{Fence, JobId, WorkerId};
 use crate::wire::message::{Refusal, Reply, Request};
-use crate::wire::output::full::FullOutput;
+use crate::wire::output::full::{Chunk, FullOutput};
+use crate::wire::output::relay::{Found, OutputAnswer};
 use crate::wire::reads::Consistency;
 use crate::wire::rights::no_job;
 
@@ -91,18 +92,23 @@ async fn from_worker(
         let request = Request::ReadFullOutput { id, fence: Some(fence), from, relayed: true };
         return source.ask(addr, request).await.map_err(|why| unavailable(&why));
     }
-    (output.from, output.bytes) = match worker.is_built_in() {
+    let chunk = match worker.is_built_in() {
         true => source.read((id, fence), from).await.map_err(|error| unavailable(&error))?,
         false => match relay.read_full(worker, (id, fence), from).await {
-            Some(Printed::Bytes { from, bytes, .. }) => (from, bytes),
-            Some(Printed::Nothing | Printed::Unknown | Printed::Busy) => {
+            Some(OutputAnswer { found: Found::Output, from, bytes, layout, .. }) => {
+                Chunk { from, bytes, layout }
+            }
+            Some(_) => {
                 return Err(unavailable(&"it is busy, or cannot read its file"));
             }
             // A handler's output arrives with its result.
-            None if output.running && !is_command => (from, Bytes::new()),
+            None if output.running && !is_command => {
+                Chunk { from, bytes: Bytes::new(), layout: None }
+            }
             None => return Err(unavailable(&"it is not connected")),
         },
     };
+    (output.from, output.bytes, output.layout) = (chunk.from, chunk.bytes, chunk.layout);
     Ok(Reply::FullOutput(Box::new(output)))
 }
 
@@ -124,6 +130,7 @@ fn from_state(
         bytes: Bytes::new(),
         running: false,
         length: None,
+        layout: None,
     };
     let Some(fence) = fence else { return Ok((output, false)) };
     let Some(worker) = &output.worker else {
@@ -138,13 +145,20 @@ fn from_state(
     output.length = usage.output_bytes;
     let is_reported = !usage.is_empty()
         || past.map_or(job.ending.as_ref().is_some_and(|it| it.reported), |past| past.reported);
-    // A reader that has started with the file stays with it, because the order may differ.
-    if is_last && is_reported && (from == 0 || usage.output_bytes.is_none()) {
+    if output.length.is_some_and(|length| from >= length) {
+        return Ok((output, false));
+    }
+    // A reader that has started with a long file stays with it, because the order may differ.
+    let is_short = output.length.is_none_or(|length| length <= OUTPUT_BYTES_MAX as u64);
+    if is_last && is_reported && (from == 0 || is_short) {
         let view = job.view(true);
-        if !view.output_cut && view.body.is_some() {
+        // The record may have been dropped, for example by a retry.
+        let is_kept = output.length.is_none_or(|length| length == view.output.len() as u64);
+        if is_kept && !view.output_cut && view.body.is_some() {
             let start = usize::try_from(from).unwrap_or(usize::MAX).min(view.output.len());
             (output.bytes, output.length) =
                 (view.output.slice(start..), Some(view.output.len() as u64));
+            output.layout = Some(view.layout.after(start));
             return Ok((output, false));
         }
     }

@@ -155,7 +155,14 @@ impl OutputRelay {
         from: u64,
         wait: Duration,
     ) -> Option<Printed> {
-        self.ask(worker, attempt, from, wait, false).await
+        let answer = self.ask(worker, attempt, from, wait, false).await?;
+        let OutputAnswer { found, attempt, from, bytes, over, .. } = answer;
+        Some(match found {
+            Found::Output => Printed::Bytes { attempt, from, bytes, over },
+            Found::Nothing => Printed::Unknown,
+            Found::Ended => Printed::Nothing,
+            Found::Busy => Printed::Busy,
+        })
     }
 
     /// Like [`OutputRelay::read`], for the full output.
@@ -164,7 +171,7 @@ impl OutputRelay {
         worker: &WorkerId,
         attempt: (JobId, Fence),
         from: u64,
-    ) -> Option<Printed> {
+    ) -> Option<OutputAnswer> {
         self.ask(worker, attempt, from, Duration::ZERO, true).await
     }
 
@@ -175,7 +182,7 @@ impl OutputRelay {
         from: u64,
         wait: Duration,
         full: bool,
-    ) -> Option<Printed> {
+    ) -> Option<OutputAnswer> {
         let wait = wait.min(Duration::from_millis(WAIT_MS_MAX));
         // A random ticket cannot match an answer that was meant for an earlier leader.
         let ticket = fastrand::u64(..);
@@ -183,23 +190,16 @@ impl OutputRelay {
         {
             let mut state = self.state();
             let _is_awake = state.poller(worker)?.wake.try_send(());
-            if state.reads.len() >= READS_MAX {
-                return Some(Printed::Busy);
-            }
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             let read = OutputRead { ticket, job, fence, from, wait_ms, full };
+            if state.reads.len() >= READS_MAX {
+                return Some(read.answer(Found::Busy));
+            }
             let (worker, delivery) = (worker.clone(), Delivery::Queued);
             state.reads.insert(ticket, PendingRead { worker, read, delivery, answer });
         }
         let _ticket = Ticket { relay: self, ticket };
-        let answer = timeout(wait + ANSWER_TIME, answered.recv()).await.ok()?.ok()?;
-        let OutputAnswer { found, attempt, from, bytes, over, .. } = answer;
-        Some(match found {
-            Found::Output => Printed::Bytes { attempt, from, bytes, over },
-            Found::Nothing => Printed::Unknown,
-            Found::Ended => Printed::Nothing,
-            Found::Busy => Printed::Busy,
-        })
+        timeout(wait + ANSWER_TIME, answered.recv()).await.ok()?.ok()
     }
 }
 
@@ -238,7 +238,7 @@ mod tests {
 
     fn answer(ticket: u64, text: &'static str) -> OutputAnswer {
         let (found, bytes) = (Found::Output, Bytes::from(text));
-        OutputAnswer { ticket, found, attempt: 1, from: 0, bytes, over: false }
+        OutputAnswer { ticket, found, attempt: 1, from: 0, bytes, over: false, layout: None }
     }
 
     #[test]

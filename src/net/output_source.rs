@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
+use crate::wire::output::full::Chunk;
 
 /// The result of reading one command's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,12 +44,8 @@ pub trait Outputs: Debug + Send + Sync + 'static {
 
 /// What the node provides for reading full output.
 pub(crate) trait FullOutputs: Debug + Send + Sync + 'static {
-    /// Reads from the files of the built-in worker, and returns the bytes with their offset.
-    fn read(
-        &self,
-        attempt: (JobId, Fence),
-        from: u64,
-    ) -> BoxFuture<'static, io::Result<(u64, Bytes)>>;
+    /// Reads from the files of the built-in worker.
+    fn read(&self, attempt: (JobId, Fence), from: u64) -> BoxFuture<'static, io::Result<Chunk>>;
 
     /// Sends a request to the node at `addr`, with this node's own rights.
     fn ask(&self, addr: &str, request: Request) -> BoxFuture<'static, Result<Reply, String>>;

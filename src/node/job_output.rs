@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::client::call::known_nodes::Addr;
@@ -12,6 +11,7 @@ use crate::client::clock;
 use crate::net::output_source::{FullOutputs, Outputs, Printed};
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
+use crate::wire::output::full::Chunk;
 use crate::worker::guard_protocol::Piece;
 use crate::worker::live_output::{Live, Seen};
 use crate::worker::output_files::OutputFiles;
@@ -52,11 +52,7 @@ pub(super) struct NodeOutputs {
 }
 
 impl FullOutputs for NodeOutputs {
-    fn read(
-        &self,
-        attempt: (JobId, Fence),
-        from: u64,
-    ) -> BoxFuture<'static, io::Result<(u64, Bytes)>> {
+    fn read(&self, attempt: (JobId, Fence), from: u64) -> BoxFuture<'static, io::Result<Chunk>> {
         let (live, files) = (self.live.clone(), self.files.clone());
         Box::pin(async move { files.read(&live, attempt, from).await })
     }

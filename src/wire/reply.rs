@@ -204,7 +204,11 @@ impl Reply {
                 workers.iter().map(|it| ITEM_OVERHEAD_BYTES + 2 * it.offered.memory()).sum()
             }
             Self::NeedsChecked(why) => ITEM_OVERHEAD_BYTES + why.as_ref().map_or(0, String::len),
-            Self::FullOutput(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
+            Self::FullOutput(output) => {
+                ITEM_OVERHEAD_BYTES
+                    + output.bytes.len()
+                    + output.layout.as_ref().map_or(0, |it| it.memory())
+            }
             Self::UnusedOutputFiles(attempts) => (1 + attempts.len()) * RESULT_BYTES,
             Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),
             Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.bytes_max(),

@@ -639,6 +639,9 @@ impl Request {
             Self::ServeOutput { answer, wait_ms, .. } => {
                 let bytes = answer.as_ref().map_or(0, |answer| answer.bytes.len());
                 check_count(name, "bytes of output", bytes, ANSWER_BYTES_MAX)?;
+                let layout = answer.as_ref().and_then(|answer| answer.layout.as_ref());
+                let layout_bytes = layout.map_or(0, |layout| layout.as_bytes().len());
+                check_count(name, "bytes of layout", layout_bytes, bytes)?;
                 *wait_ms = WAIT_MS_MAX.min(*wait_ms);
             }
             Self::ReadAsAttempt { wait_ms, .. } => *wait_ms = WAIT_MS_MAX.min(*wait_ms),

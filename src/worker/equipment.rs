@@ -31,7 +31,7 @@ pub struct EquipmentArgs {
     #[arg(long, value_name = "DIR")]
     output_dir: Option<PathBuf>,
 
-    /// Disk space for full output; the oldest is deleted first. 0 keeps none.
+    /// Disk space for full output. 0 keeps none.
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = keep_bytes)]
     output_keep: u64,
 }

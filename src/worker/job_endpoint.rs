@@ -211,6 +211,7 @@ impl Server {
             | Request::GetJobRecord { .. }
             | Request::WaitJobs { .. }
             | Request::ReadOutput(_)
+            | Request::ReadFullOutput { .. }
             | Request::ReadAt { .. } => return self.read(own, &request).await,
             _ => {
                 let text = "a job token allows a command only to report progress, save \

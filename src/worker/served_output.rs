@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 
 use crate::client::worker::output_server::OutputSource;
 use crate::wire::message::WAIT_MS_MAX;
+use crate::wire::output::full::Chunk;
 use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
 use crate::worker::guard::output_buffers::PIECE_BYTES_MAX;
 use crate::worker::guard_protocol::Piece;
@@ -22,31 +23,36 @@ pub(crate) struct ServedOutput {
 }
 
 impl ServedOutput {
-    async fn look(&self, read: &OutputRead) -> Seen {
-        let OutputRead { job, fence, from, wait_ms, full, .. } = *read;
-        if full {
-            let piece = |(from, bytes)| Seen::Piece(Piece { attempt: 0, from, bytes, over: false });
-            let read = self.files.read(&self.live, (job, fence), from).await;
-            let warn = |error: &_| log::warn!("cannot read the output of job {job}: {error}");
-            return read.inspect_err(warn).map_or(Seen::Busy, piece);
+    async fn read_full(&self, read: &OutputRead) -> OutputAnswer {
+        match self.files.read(&self.live, (read.job, read.fence), read.from).await {
+            Ok(Chunk { from, bytes, layout }) => {
+                OutputAnswer { from, bytes, layout, ..read.answer(Found::Output) }
+            }
+            Err(error) => {
+                log::warn!("cannot read the output of job {}: {error}", read.job);
+                read.answer(Found::Busy)
+            }
         }
-        let look = |wait| self.live.look(job, fence, from, wait);
-        match look(Duration::from_millis(wait_ms.min(WAIT_MS_MAX))).await {
+    }
+
+    async fn read_live(&self, read: &OutputRead) -> OutputAnswer {
+        let look = |wait| self.live.look(read.job, read.fence, read.from, wait);
+        let seen = match look(Duration::from_millis(read.wait_ms.min(WAIT_MS_MAX))).await {
             Seen::Nothing => look(Duration::ZERO).await,
             seen @ (Seen::Piece(_) | Seen::Unknown | Seen::Busy) => seen,
+        };
+        match seen {
+            Seen::Piece(Piece { attempt, from, bytes, over }) => {
+                OutputAnswer { attempt, from, bytes, over, ..read.answer(Found::Output) }
+            }
+            Seen::Nothing | Seen::Unknown => read.answer(Found::Nothing),
+            Seen::Busy => read.answer(Found::Busy),
         }
     }
 }
 
 impl OutputSource for ServedOutput {
     fn read<'a>(&'a self, read: &'a OutputRead) -> BoxFuture<'a, OutputAnswer> {
-        let answer = |seen| match seen {
-            Seen::Piece(Piece { attempt, from, bytes, over }) => {
-                OutputAnswer { attempt, from, bytes, over, ..read.answer(Found::Output) }
-            }
-            Seen::Nothing | Seen::Unknown => read.answer(Found::Nothing),
-            Seen::Busy => read.answer(Found::Busy),
-        };
-        self.look(read).map(answer).boxed()
+        if read.full { self.read_full(read).boxed() } else { self.read_live(read).boxed() }
     }
 }

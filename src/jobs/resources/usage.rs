@@ -15,7 +15,7 @@ pub struct Usage {
     pub cpu_ms: Option<u64>,
     /// The most memory that those processes had together.
     pub peak_memory_bytes: Option<u64>,
-    /// The length of the full output, if it was long enough to be written to a file.
+    /// The length of the full output, if it was long or the attempt did not complete.
     pub output_bytes: Option<u64>,
 }
 

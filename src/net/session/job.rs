@@ -15,6 +15,7 @@ use crate::net::auth::job_token::Attempt;
 use crate::net::auth::login;
 use crate::net::connection;
 use crate::net::connection::Frames;
+use crate::net::full_output;
 use crate::net::job_output;
 use crate::net::replica_queries;
 use crate::net::session::forward;
@@ -82,6 +83,11 @@ pub(super) async fn respond(
             return replica_queries::reply(ctx, read, Duration::ZERO).await;
         }
         Request::ReadOutput(read) => return output(ctx, attempt, read.clone()).await,
+        &Request::ReadFullOutput { id, fence, from, .. } => {
+            login::check_readable(ctx, attempt, vec![id]).await?;
+            let pass = Arc::new(Pass::full(""));
+            return full_output::read(Arc::clone(ctx), pass, (id, fence), from, false).await;
+        }
         Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,
         request => matches!(
             request.plain(),

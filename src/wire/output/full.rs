@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
+use crate::jobs::output_layout::Layout;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, WorkerId};
 
@@ -32,6 +33,18 @@ pub struct FullOutput {
     /// How much the attempt has printed in all, once its worker has reported that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) length: Option<u64>,
+    /// Which of `bytes` are stderr, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) layout: Option<Layout>,
+}
+
+/// The fields of a [`FullOutput`] that a worker provides.
+#[cfg(feature = "server")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Chunk {
+    pub(crate) from: u64,
+    pub(crate) bytes: Bytes,
+    pub(crate) layout: Option<Layout>,
 }
 
 /// The body of `UNUSED_OUTPUT_FILES`.

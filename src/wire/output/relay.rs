@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::output_layout::Layout;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId};
 
@@ -37,7 +38,7 @@ impl OutputRead {
     /// Returns an answer without output.
     pub(crate) fn answer(&self, found: Found) -> OutputAnswer {
         let (ticket, bytes) = (self.ticket, Bytes::new());
-        OutputAnswer { ticket, found, attempt: 0, from: 0, bytes, over: false }
+        OutputAnswer { ticket, found, attempt: 0, from: 0, bytes, over: false, layout: None }
     }
 }
 
@@ -56,6 +57,9 @@ pub struct OutputAnswer {
     /// These are the attempt's last bytes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) over: bool,
+    /// Which of `bytes` are stderr, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) layout: Option<Layout>,
 }
 
 /// The result of a read.

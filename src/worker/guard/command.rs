@@ -127,7 +127,6 @@ fn supervise(
     account.exited();
     let reaped = table.lock().reap(fence, group);
     drain(fence, group, &mut output, table, &left);
-    account.usage.output_bytes = output.file.length();
     let verdict = match reaped {
         Ok(reaped) => {
             account.reaped(&reaped);
@@ -142,6 +141,11 @@ fn supervise(
         Some(signal) => Verdict::failed(format!("{} in the background", killed_by(signal))),
         None => verdict,
     };
+    let has_completed = verdict.completed && table.lock().taken(fence).is_none();
+    account.usage.output_bytes = output.file.finish(has_completed);
+    if account.usage.output_bytes.is_some_and(|bytes| bytes > 0) {
+        channels.announce(Measurement::FileCreated);
+    }
     let Kept { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
     let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict }.fitted(limit);
     if was_asked_to_end(&verdict) && table.lock().taken(fence).is_none() {

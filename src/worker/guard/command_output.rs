@@ -94,7 +94,7 @@ impl Output<'_> {
     ) -> bool {
         let descriptor = end.and_then(|end| end.descriptor.as_ref());
         let unwatched = end.filter(|end| end.descriptor.is_none());
-        let limits = [patience, unwatched.map(|_| END_STEP)];
+        let limits = [patience, unwatched.map(|_| END_STEP), self.file.time_to_flush()];
         let patience = limits.into_iter().flatten().min();
         let watched = descriptor.map(AsFd::as_fd).into_iter().chain(self.pipes.descriptors());
         let mut fds: Vec<_> =
@@ -116,6 +116,9 @@ impl Output<'_> {
         if readable {
             self.read();
         }
+        if !ended && self.file.time_to_flush() == Some(Duration::ZERO) && self.file.flush() {
+            self.channels.announce(Measurement::FileCreated);
+        }
         ended || unwatched.is_some_and(End::is_reached)
     }
 
@@ -133,7 +136,7 @@ impl Output<'_> {
     pub(super) fn read(&mut self) {
         self.pipes.read(|stream, bytes| {
             self.excerpt.push(stream, bytes);
-            if self.file.push(bytes) {
+            if self.file.push(stream, bytes) {
                 self.channels.announce(Measurement::FileCreated);
             }
             // Never block the command. If a response is dropped, the node retries.

@@ -16,7 +16,7 @@ use crate::collections::CollectExt;
 use crate::tasks;
 use crate::types::{Fence, JobId, WorkerId};
 use crate::wire::message::{Reply, Request};
-use crate::wire::output::full::CHECKED_MAX;
+use crate::wire::output::full::{CHECKED_MAX, Chunk};
 use crate::worker::live_output::{Live, Seen};
 use crate::worker::output_files::OutputDir;
 
@@ -65,14 +65,14 @@ impl OutputFiles {
         let _is_awake = self.0.created.0.try_send(());
     }
 
-    /// Reads the first bytes of an attempt's output that remain at or after `from`, and returns
-    /// them with their offset. Output that has no file is in the guard's buffer.
+    /// Reads the first bytes of an attempt's output that remain at or after `from`. Output that
+    /// has no file is in the guard's buffer, which does not record the streams.
     pub(crate) async fn read(
         &self,
         live: &Live,
         (job, fence): (JobId, Fence),
         from: u64,
-    ) -> io::Result<(u64, Bytes)> {
+    ) -> io::Result<Chunk> {
         let read_file = || {
             let dir = self.dir();
             tasks::spawn_blocking(move || dir.map_or(Ok(None), |dir| dir.read(job, fence, from)))
@@ -80,19 +80,20 @@ impl OutputFiles {
         if let Some(found) = read_file().await? {
             return Ok(found);
         }
+        let buffered = |from, bytes| Chunk { from, bytes, layout: None };
         match live.look(job, fence, from, Duration::ZERO).await {
             // The guard writes the file first, so the file may have gained the missing bytes.
             Seen::Piece(piece) if piece.from > from => {
-                Ok(read_file().await?.unwrap_or((piece.from, piece.bytes)))
+                Ok(read_file().await?.unwrap_or_else(|| buffered(piece.from, piece.bytes)))
             }
-            Seen::Piece(piece) if piece.from == from => Ok((from, piece.bytes)),
-            Seen::Piece(_) | Seen::Unknown => Ok((from, Bytes::new())),
+            Seen::Piece(piece) if piece.from == from => Ok(buffered(from, piece.bytes)),
+            Seen::Piece(_) | Seen::Unknown => Ok(buffered(from, Bytes::new())),
             Seen::Nothing | Seen::Busy => Err(io::Error::other("the guard is busy")),
         }
     }
 }
 
-/// Deletes the files of purged jobs, and the oldest files if the disk fills, until it is dropped.
+/// Deletes the files of purged jobs, and other files if the disk fills, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Janitor {
     _task: RemoteHandle<Infallible>,
@@ -127,10 +128,7 @@ async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible
 
 fn relieve_disk(dir: &OutputDir) {
     if dir.disk_shortage(0).is_ok_and(|bytes| bytes > 0) {
-        log::warn!(
-            "deleting the oldest files in {}: the disk is nearly full",
-            dir.path().display()
-        );
+        log::warn!("deleting files in {}: the disk is nearly full", dir.path().display());
         let _is_still_short = dir.make_room(0);
     }
 }

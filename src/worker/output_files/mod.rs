@@ -1,30 +1,33 @@
 //! The files that hold the full output of commands, on the host that ran them.
 //!
-//! An attempt's output is in `JOB.FENCE.log`, and continues in `JOB.FENCE.OFFSET.log` after a
-//! quarter of the directory's limit or after a gap. Space is freed by deleting whole files, oldest
-//! first. The guard writes the files, and the worker's main process reads and purges them. The two
-//! share no state but the directory.
+//! An attempt's output is in `JOB.FENCE.log`, and continues in `JOB.FENCE.OFFSET.log` after an
+//! eighth of the directory's limit or after a gap. Space is freed by deleting whole files. The
+//! guard writes the files, and the worker's main process reads and purges them. The two share no
+//! state but the directory.
 
 mod janitor;
+mod spans;
 #[cfg(test)]
 mod tests;
 mod writer;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use janitor::{Janitor, OutputFiles};
 pub(super) use writer::{Budget, Writer};
 
-use crate::collections;
+use crate::collections::{self, CollectExt};
 use crate::types::{Fence, JobId};
+use crate::wire::output::full::Chunk;
 use crate::wire::output::relay::ANSWER_BYTES_MAX;
 use crate::worker::free_space::{FreeSpace, INODES_MIN};
 
@@ -32,6 +35,9 @@ pub(crate) const KEEP_BYTES_MIN: u64 = 1 << 20;
 
 /// A file counts as at least this large, which limits the number of files.
 const FILE_BYTES_MIN: u64 = 64 << 10;
+
+/// A job whose files exceed this fraction of the available space loses them before any other job.
+const SHARE_PART: u64 = 4;
 
 /// The files leave this fraction of their disk free, up to the maximum below. That is twice the
 /// reserve of a node, which may share the disk with a worker.
@@ -61,20 +67,42 @@ struct Segment {
 }
 
 impl Segment {
-    fn name(self) -> String {
+    fn stem(self) -> String {
         match self.offset {
-            0 => format!("{}.{}.log", self.job, self.fence),
-            offset => format!("{}.{}.{offset}.log", self.job, self.fence),
+            0 => format!("{}.{}", self.job, self.fence),
+            offset => format!("{}.{}.{offset}", self.job, self.fence),
         }
     }
 
     /// Returns `None` for any other file, which is never deleted.
     fn of(name: &str) -> Option<Self> {
-        let mut parts = name.strip_suffix(".log")?.split('.');
+        let stem = name.strip_suffix(".log").or_else(|| name.strip_suffix(".spans"))?;
+        let mut parts = stem.split('.');
         let (job, fence) = (parts.next()?.parse().ok()?, Fence(parts.next()?.parse().ok()?));
         let offset = parts.next().map_or(Some(0), |offset| offset.parse().ok())?;
-        Some(Self { fence, job, offset }).filter(|segment| segment.name() == name)
+        Some(Self { fence, job, offset }).filter(|segment| segment.stem() == stem)
     }
+}
+
+/// Orders files and their sizes for deletion. `files` has the oldest first.
+///
+/// What a job has beyond `share` goes first, starting with the job that has printed last, so a
+/// noisy job loses its own output. Only then do the oldest files go, so that old output cannot
+/// leave a new job without space.
+fn deletion_order(files: &[(Segment, u64)], share: u64) -> Vec<(Segment, u64)> {
+    let mut jobs: BTreeMap<JobId, (u64, usize)> = BTreeMap::new();
+    for (place, (segment, bytes)) in files.iter().enumerate() {
+        let (total, newest) = jobs.entry(segment.job).or_default();
+        (*total, *newest) = (*total + bytes, place);
+    }
+    let mut ranked = Vec::with_capacity(files.len());
+    for (place, &(segment, bytes)) in files.iter().enumerate() {
+        let (left, newest) = jobs.entry(segment.job).or_default();
+        ranked.push((Reverse((*left > share).then_some(*newest)), place, segment, bytes));
+        *left -= bytes;
+    }
+    collections::sort_by(&mut ranked, Ord::cmp);
+    ranked.into_iter().map(|(.., segment, bytes)| (segment, bytes)).collect()
 }
 
 impl OutputDir {
@@ -87,7 +115,11 @@ impl OutputDir {
     }
 
     fn file(&self, segment: Segment) -> PathBuf {
-        self.path().join(segment.name())
+        self.path().join(segment.stem() + ".log")
+    }
+
+    fn spans_file(&self, segment: Segment) -> PathBuf {
+        self.path().join(segment.stem() + ".spans")
     }
 
     /// Creates the directory. Its parent may be writable by everybody, so the directory must be
@@ -109,17 +141,24 @@ impl OutputDir {
         }
     }
 
+    /// Lists the segments in ascending order.
     fn list(&self) -> Vec<Segment> {
         let entries = fs::read_dir(self.path()).into_iter().flatten().flatten();
-        entries.filter_map(|entry| Segment::of(entry.file_name().to_str()?)).collect()
+        let segments = entries.filter_map(|entry| Segment::of(entry.file_name().to_str()?));
+        segments.collect_set().into_iter().collect()
+    }
+
+    /// Deletes the spans last, so that a reader never takes stderr for stdout.
+    fn remove(&self, segment: Segment) {
+        Self::remove_file(&self.file(segment));
+        Self::remove_file(&self.spans_file(segment));
     }
 
     /// Deletes a file. Its writer may keep it open for hours, so it is also truncated, unless
     /// somebody has kept it under another name.
-    fn remove(&self, segment: Segment) {
-        let path = self.file(segment);
-        let file = File::options().write(true).open(&path);
-        let removed = fs::remove_file(&path)
+    fn remove_file(path: &Path) {
+        let file = File::options().write(true).open(path);
+        let removed = fs::remove_file(path)
             .and(file)
             .and_then(|file| if file.metadata()?.nlink() == 0 { file.set_len(0) } else { Ok(()) });
         if let Some(error) = removed.err().filter(|error| error.kind() != ErrorKind::NotFound) {
@@ -141,18 +180,20 @@ impl OutputDir {
         Ok(missing_bytes.max(missing_files * FILE_BYTES_MIN))
     }
 
-    /// Deletes the oldest files until `wanted` more bytes fit the limit and the disk.
+    /// Deletes files until `wanted` more bytes fit the limit and the disk.
     fn make_room(&self, wanted: u64) -> io::Result<()> {
         let measure = |segment| {
             let file = fs::metadata(self.file(segment)).ok()?;
-            Some((file.modified().ok()?, segment, file.len().max(FILE_BYTES_MIN)))
+            let spans = fs::metadata(self.spans_file(segment)).map_or(0, |spans| spans.len());
+            Some((file.modified().ok()?, segment, (file.len() + spans).max(FILE_BYTES_MIN)))
         };
         let mut files: Vec<_> = self.list().into_iter().filter_map(measure).collect();
         collections::sort_by(&mut files, Ord::cmp);
-        let total: u64 = files.iter().map(|(.., bytes)| bytes).sum();
+        let files: Vec<_> = files.into_iter().map(|(_, segment, bytes)| (segment, bytes)).collect();
+        let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
         let surplus = (total + wanted).saturating_sub(self.keep_bytes);
         let mut missing = surplus.max(self.disk_shortage(wanted)?);
-        for (_, segment, bytes) in files {
+        for (segment, bytes) in deletion_order(&files, total.saturating_sub(missing) / SHARE_PART) {
             if missing == 0 {
                 break;
             }
@@ -165,18 +206,17 @@ impl OutputDir {
         }
     }
 
-    /// Reads the first stored bytes at or after `from`, and returns them with their offset.
-    fn read(&self, job: JobId, fence: Fence, from: u64) -> io::Result<Option<(u64, Bytes)>> {
+    /// Reads the first stored bytes at or after `from`.
+    fn read(&self, job: JobId, fence: Fence, from: u64) -> io::Result<Option<Chunk>> {
         if let Some(found) = self.read_segment(Segment { fence, job, offset: 0 }, from)? {
             return Ok(Some(found));
         }
         let mut own = self.list();
         own.retain(|segment| (segment.job, segment.fence) == (job, fence));
-        collections::sort_by(&mut own, Ord::cmp);
         own.into_iter().find_map(|segment| self.read_segment(segment, from).transpose()).transpose()
     }
 
-    fn read_segment(&self, segment: Segment, from: u64) -> io::Result<Option<(u64, Bytes)>> {
+    fn read_segment(&self, segment: Segment, from: u64) -> io::Result<Option<Chunk>> {
         let file = match File::open(self.file(segment)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened?,
@@ -188,8 +228,10 @@ impl OutputDir {
         }
         let mut bytes = vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX)];
         let count = file.read_at(&mut bytes, from - segment.offset)?;
+        let (layout, count) = spans::read(&self.spans_file(segment), from..from + count as u64)?;
         bytes.truncate(count);
+        let chunk = Chunk { from, bytes: bytes.into(), layout: Some(layout) };
         // A deleted file may have been truncated and then written again, which leaves zeroes.
-        Ok((count > 0 && file.metadata()?.nlink() > 0).then(|| (from, bytes.into())))
+        Ok((count > 0 && file.metadata()?.nlink() > 0).then_some(chunk))
     }
 }

@@ -128,7 +128,12 @@ pub(in crate::web::api) async fn answer(
         return Err(Refusal::invalid(text));
     }
     let from = from.map_or(0, |from| from.0);
-    send(&call, worker, OutputAnswer { ticket, found, attempt, from, bytes, over: false }).await?;
+    send(
+        &call,
+        worker,
+        OutputAnswer { ticket, found, attempt, from, bytes, over: false, layout: None },
+    )
+    .await?;
     Ok(Json::new(&Empty {}))
 }
 
