@@ -14,7 +14,7 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   raftq dev                                start one node for development
   scripts/cluster.sh 5                     start five nodes on this host
-  raftq submit --wait -- echo hello        run a command and print its output
+  raftq run -- echo hello                  run a command as if it ran here
   raftq submit -- sh -c 'sleep 5; date'    submit a job and print its id
   raftq get ID                             show its status and output
   raftq logs -f ID                         follow its output

@@ -1,6 +1,8 @@
 //! The `logs` subcommand: prints a job's output during and after its run.
 
 pub use crate::compat::cli_logs::*;
+use std::time::Duration;
+
 use clap::Args;
 use serde::Serialize;
 
@@ -10,6 +12,7 @@ use crate::cli::support::job_ids;
 use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
+use crate::cli::whole_output::{Follower, Next, Position};
 use crate::client::output::Heard;
 use crate::format::display::{grouped, plain};
 use crate::format::job_references::Named;
@@ -23,13 +26,17 @@ Examples:
   raftq logs ID               print the job's stdout and stderr so far
   raftq logs -f ID            follow the output through all attempts
   raftq logs --full ID        print all of a long output, from its worker's disk
+  raftq logs --attempt 1 ID   print all output of the first attempt
   raftq logs -f ID > out.txt  save only the output; notices go to stderr
 
 A node keeps the last 256 KiB of a running command's output. A finished job keeps 16 KiB (see \
 submit --keep-output), taken from the start and the end of its output. A job that waits for a \
-retry has the output of its failed attempt. If raftq logs falls behind, it reports on stderr how \
-many bytes it missed. With -f, the exit code is 8 if the job failed or was cancelled. With --full, it \
-is 1 if a part of the output is no longer stored.";
+retry has the output of its failed attempt. With -f, --full or --attempt, the rest of a command's \
+output comes from its worker's disk, and the exit code is 1 if a part is missing. Otherwise, with \
+-f, it is 8 if the job failed or was cancelled.";
+
+/// The pause between reads at the end of a running attempt's file.
+const ATTEMPT_POLL_PAUSE: Duration = Duration::from_millis(250);
 
 /// Options of `logs`.
 #[derive(Clone, Debug, Args)]
@@ -40,6 +47,10 @@ pub(crate) struct LogsOptions {
     /// Print the complete output of the last attempt, which its worker keeps in a file.
     #[arg(long)]
     pub(crate) full: bool,
+
+    /// Print the complete output of this attempt. With -f, follow it until it ends.
+    #[arg(long, value_name = "N")]
+    pub(crate) attempt: Option<u32>,
 }
 
 /// The released options of `logs`.
@@ -78,12 +89,15 @@ struct PartShape {
 pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -> Outcome {
     let (args, is_full) = (&options.args, options.full);
     let id = job_ids::to_see(&args.id, session)?;
+    let mut printer = Printer { id, session, out, attempt: 0, unfinished: Vec::new() };
+    if let Some(attempt) = options.attempt {
+        return print_attempt(attempt, args.follow, &mut printer);
+    }
     let reader = session.output(id, args.follow);
     let mut reader = if is_full { reader.full() } else { reader };
+    let mut follower = (args.follow && !is_full).then(|| Follower::new(id, session));
     let mut gaps = Gaps::default();
-    let mut attempt = 0;
     let mut knows_state = false;
-    let mut unfinished = Vec::new();
     loop {
         let event = match session.heard(&mut reader) {
             Ok(Some(event)) => event,
@@ -108,33 +122,98 @@ pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -
                 continue;
             }
         }
-        let is_unavailable = matches!(event, Heard::Later | Heard::Lost { .. });
-        let outage = is_unavailable.then(|| out_of_contact(id, session)).flatten();
-        if let Some(text) = outage.or_else(|| notice(&event, attempt)) {
-            // Flush stdout first, to preserve the order.
-            out.flush()?;
-            narrate(&format!("raftq: {text}"));
+        match &mut follower {
+            Some(follower) => follower.pass(event.clone(), &mut |event| printer.show(&event))?,
+            None => printer.show(&event)?,
         }
-        if session.json()
-            && let Some(part) = printed_part(&mut unfinished, &event, attempt)
-        {
-            out.json(&part)?;
-        }
-        if let Heard::Attempt { attempt: begun, .. } = &event {
-            attempt = *begun;
-        }
-        if session.json() {
-            if let Some(part) = part(&event, attempt) {
-                out.json(&part)?;
-            }
-        } else if let Heard::Bytes(bytes) = &event {
-            out.bytes(bytes)?;
-        }
-        out.flush()?;
         if let Heard::Over(status) = event {
             gaps.check()?;
+            if follower.is_some_and(|follower| follower.is_incomplete()) {
+                let hint = "The rest is no longer stored, or its worker is not running.";
+                return Err(Failure::other("the output is incomplete").hint(hint));
+            }
             return Ok(if args.follow { exit_of(status) } else { Exit::Ok });
         }
+    }
+}
+
+/// Prints the full output of the latest attempt that has this number.
+fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outcome {
+    let Printer { id, session, .. } = *printer;
+    let job = session.get(id)?;
+    let last = job.fence.filter(|fence| job.past.iter().all(|past| past.fence != *fence));
+    let past = job.past.iter().map(|past| (past.attempt, past.fence, past.worker.clone()));
+    let mut all = past.chain(last.map(|fence| (job.attempt, fence, job.worker.clone())));
+    let Some((_, fence, worker)) = all.rfind(|(number, ..)| *number == attempt) else {
+        return Err(Failure::new(Exit::NotFound, format!("job {id} has no attempt {attempt}"))
+            .hint(format!("To list its latest attempts: {} show {id}", session.program())));
+    };
+    let name = worker.as_ref().map(ToString::to_string);
+    printer.print(&Heard::Attempt { attempt, fence, worker })?;
+    let (mut position, mut gaps) = (Position::start(id, fence), Gaps::default());
+    loop {
+        let piece = position.read(session)?;
+        // A command that prints faster than this loop reads would keep it going forever.
+        let is_outrun = piece.dropped > 0 && position.offset > 0 && !job.status.is_final();
+        position.advance(&piece);
+        if piece.dropped > 0 {
+            gaps.dropped_bytes += piece.dropped;
+            printer.show(&Heard::Dropped(piece.dropped))?;
+        }
+        printer.print(&Heard::Bytes(piece.bytes))?;
+        match piece.next {
+            Next::More if follows || !is_outrun => continue,
+            Next::Later if follows => {
+                std::thread::sleep(ATTEMPT_POLL_PAUSE);
+                continue;
+            }
+            Next::Unknown => gaps.lost_worker = name,
+            Next::More | Next::Later | Next::End => {}
+        }
+        let status = if follows { session.get(id)?.status } else { job.status };
+        printer.print(&Heard::Over(status))?;
+        return gaps.check().map(|()| Exit::Ok);
+    }
+}
+
+/// Prints the events of one job's output.
+struct Printer<'a> {
+    id: JobId,
+    session: &'a Session,
+    out: &'a mut Out,
+    /// The number of the current attempt, or 0.
+    attempt: u32,
+    /// See [`printed_part`].
+    unfinished: Vec<u8>,
+}
+
+impl Printer<'_> {
+    /// Prints an event and its notice.
+    fn show(&mut self, event: &Heard) -> Result<(), Failure> {
+        let is_unavailable = matches!(event, Heard::Later | Heard::Lost { .. });
+        let outage = is_unavailable.then(|| out_of_contact(self.id, self.session)).flatten();
+        if let Some(text) = outage.or_else(|| notice(event, self.attempt)) {
+            narrate(&format!("raftq: {text}"));
+        }
+        self.print(event)
+    }
+
+    fn print(&mut self, event: &Heard) -> Result<(), Failure> {
+        let is_json = self.session.json();
+        if is_json && let Some(part) = printed_part(&mut self.unfinished, event, self.attempt) {
+            self.out.json(&part)?;
+        }
+        if let Heard::Attempt { attempt, .. } = event {
+            self.attempt = *attempt;
+        }
+        if is_json {
+            if let Some(part) = part(event, self.attempt) {
+                self.out.json(&part)?;
+            }
+        } else if let Heard::Bytes(bytes) = event {
+            self.out.bytes(bytes)?;
+        }
+        self.out.flush()
     }
 }
 
@@ -159,13 +238,12 @@ impl Gaps {
     fn check(&self) -> Result<(), Failure> {
         if let Some(worker) = &self.lost_worker {
             let text = format!("the output may be incomplete: worker {worker} did not report it");
-            let hint =
-                "A worker stores output of more than 16 KiB, and must be running to send it.";
+            let hint = "A worker must be running to send the output that it has stored.";
             return Err(Failure::other(text).hint(hint));
         }
         if self.dropped_bytes > 0 {
             let count = grouped(self.dropped_bytes);
-            let hint = "A worker deletes its oldest output at --output-keep, or if its disk fills.";
+            let hint = "A worker deletes output at --output-keep, or if its disk fills.";
             let text = format!("{count} bytes of the output are no longer stored");
             return Err(Failure::other(text).hint(hint));
         }

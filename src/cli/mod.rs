@@ -16,6 +16,7 @@ pub mod dead;
 pub(crate) mod delays;
 pub(crate) mod dev;
 pub mod doctor;
+mod foreground;
 pub(crate) mod groups;
 mod help;
 pub mod inputs;
@@ -36,6 +37,7 @@ pub mod support;
 pub mod token;
 pub mod top;
 pub mod watch;
+mod whole_output;
 pub mod why;
 pub mod worker;
 pub mod workers;
@@ -61,6 +63,7 @@ use crate::cli::dead::DeadArgs;
 use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
 use crate::cli::dev::DevArgs;
 use crate::cli::doctor::DoctorArgs;
+use crate::cli::foreground::RunArgs;
 use crate::cli::inputs::InputsArgs;
 use crate::cli::jobs::{CancelArgs, GetArgs, ListArgs, WaitArgs};
 use crate::cli::log::LogArgs;
@@ -163,6 +166,8 @@ pub struct GuardArgs {
 enum MainCommand {
     /// Submit one or more jobs.
     Submit(SubmitOptions),
+    /// Run a command on the cluster as if it ran here.
+    Run(RunArgs),
     /// Show a job's status and output.
     Get(GetArgs),
     /// List jobs, oldest first.
@@ -246,8 +251,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Jobs",
         &[
-            "submit", "get", "list", "wait", "cancel", "run-now", "logs", "result", "inputs",
-            "show", "why", "dead", "workflow",
+            "submit", "run", "get", "list", "wait", "cancel", "run-now", "logs", "result",
+            "inputs", "show", "why", "dead", "workflow",
         ],
     ),
     ("Queues and schedules", &["queue", "cron", "batch"]),
@@ -268,6 +273,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         MainCommand::Dev(args) => {
             return dev::run(args, target(cli).ok(), cli.global.timeout, json);
         }
+        MainCommand::Run(args) => return foreground::run(args, &session()?, out),
         MainCommand::Step(args) => return checkpoints::step(args, &session()?, out),
         MainCommand::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
@@ -307,7 +313,8 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         }
         MainCommand::Show(args) => show::run(args, &session()?, out),
         MainCommand::Sim(args) => sim::run(args, json, out),
-        MainCommand::Submit(SubmitOptions { args, placement }) => {
+        MainCommand::Submit(SubmitOptions { args, placement, here }) => {
+            let args = &submit::here::apply_if(*here, args)?;
             placement.require_csv(args)?;
             match args.source() {
                 Some(file) => submit::batch::run_placed(file, args, placement, &session()?, out),

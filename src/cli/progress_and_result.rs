@@ -4,14 +4,16 @@ pub use crate::compat::cli_result::*;
 use clap::Args;
 
 use crate::cli::submit::print_result;
-use crate::cli::support::exit::{Exit, Failure, Outcome};
+use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
+use crate::cli::whole_output::{self, CopyError, Position};
 use crate::format::job_references::Named;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
-use crate::jobs::job::Status;
+use crate::jobs::job::{JobView, Status};
+use crate::jobs::output_layout::Stream;
 
 /// Options of `progress`.
 #[derive(Clone, Debug, Args)]
@@ -38,7 +40,7 @@ pub(crate) struct ResultOptions {
     #[command(flatten)]
     pub(crate) args: ResultArgs,
 
-    /// Print a result even if it was truncated, with a warning on stderr.
+    /// Print only the part of a long result that is in the job's record, with a warning on stderr.
     #[arg(long)]
     pub(crate) partial: bool,
 }
@@ -47,8 +49,9 @@ pub(crate) struct ResultOptions {
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Prints the result's bytes unchanged; for a command, that is its stdout. A job \
-        keeps 16 KiB of output, or up to 1 MiB with submit --keep-output. If the result was \
-        truncated, nothing is printed and the exit code is 1, unless --partial is given.\n\n\
+        keeps 16 KiB of output, or up to 1 MiB with submit --keep-output. A command's longer \
+        result is read from its worker's disk. If a part of the result is missing, the exit code \
+        is 1.\n\n\
         Exit codes: 0 if the job completed, 8 if it failed or was cancelled, 6 if it has not \
         finished (use raftq wait ID), 3 if it does not exist."
 )]
@@ -73,14 +76,13 @@ pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &m
     let job = session.get(job_ids::to_see(&options.args.id, session)?)?;
     match job.status {
         Status::Completed if job.is_stdout_cut() && !options.partial => {
-            let hint = format!(
-                "To print the part that was kept: {} result --partial {}",
-                session.program(),
-                job.id
-            );
-            Err(Failure::other(job.truncation_message()).hint(hint))
+            print_long_result(&job, session, out)
         }
         Status::Completed => {
+            let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
+            if let Some(path) = setup.and_then(|setup| setup.stdout_path.as_ref()) {
+                narrate(&format!("raftq: job {} has written its stdout to {path}", job.id));
+            }
             print_result(&job, session.json(), out)?;
             out.flush().map(|()| Exit::Ok)
         }
@@ -93,6 +95,36 @@ pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &m
             let hint = format!("Wait for it: {} wait {}", session.program(), job.id);
             let text = format!("job {} has no result yet: it is {}", job.id, job.status.as_str());
             Err(Failure::new(Exit::Unknown, text).hint(hint))
+        }
+    }
+}
+
+/// Prints a result of which the job's record has only a part.
+fn print_long_result(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
+    let hint = format!(
+        "To print the part that was kept: {} result --partial {}",
+        session.program(),
+        job.id
+    );
+    let Some(fence) = job.fence.filter(|_| whole_output::is_command(job, session)) else {
+        return Err(Failure::other(job.truncation_message()).hint(hint));
+    };
+    let mut position = Position::start(job.id, fence);
+    let copied = if session.json() {
+        whole_output::with_whole_output(job, position, session)
+            .and_then(|job| print_result(&job, true, out).map_err(CopyError::Write))
+    } else {
+        whole_output::copy(job, &mut position, session, |stream, bytes| match stream {
+            Stream::Stdout => out.bytes(bytes),
+            Stream::Stderr => Ok(()),
+        })
+    };
+    out.flush()?;
+    match copied {
+        Ok(()) => Ok(Exit::Ok),
+        Err(CopyError::Write(failure)) => Err(failure),
+        Err(CopyError::Incomplete(why)) => {
+            Err(whole_output::incomplete(job, &why, session).hint(hint))
         }
     }
 }

@@ -129,6 +129,10 @@ fn report_parse_error(error: &clap::Error) -> Exit {
     if error.kind() == ErrorKind::UnknownArgument && is_word && is_submit {
         narrate("Put the command after two dashes: raftq submit -- echo hello");
     }
+    let is_run = about(ContextKind::Usage).contains("raftq run ");
+    if error.kind() == ErrorKind::UnknownArgument && is_word && is_run {
+        narrate("Put the command after two dashes: raftq run -- echo hello");
+    }
     let verb = about(ContextKind::InvalidSubcommand);
     if ["status", "leader", "ready", "may-stop"].contains(&verb.as_str()) {
         narrate(&format!("Did you mean: raftq cluster {verb}"));

@@ -21,6 +21,7 @@ use crate::cli::support::output::Out;
 use crate::cli::support::progress_line::Count;
 use crate::cli::support::result_collector::Collector;
 use crate::cli::support::session::Session;
+use crate::cli::whole_output;
 use crate::cli::workers::{self, Need};
 use crate::format::job_options::JobOptions;
 use crate::format::json::BatchShape;
@@ -382,13 +383,15 @@ impl<'a> Sender<'a> {
 
     /// Waits for the jobs in order, prints their output, and reports those that did not complete.
     fn wait(&mut self, collector: &Collector, out: &mut Out) -> Outcome {
-        let mut shown = 0;
+        let (mut shown, mut printed) = (0, Exit::Ok);
         let json = self.session.json();
         let waited = jobs::show_all(collector, |id, result| {
             let line = self.waited.get(shown).map_or(0, |waited| waited.line);
             match result {
                 Ok(job) => {
-                    if json || job.status.is_final() {
+                    if job.status.is_final() {
+                        printed = worse(printed, whole_output::print(job, self.session, out)?);
+                    } else if json {
                         submit::print_output(job, json, out)?;
                     }
                     if !job.status.is_final() {
@@ -405,7 +408,7 @@ impl<'a> Sender<'a> {
             shown += 1;
             Ok(())
         });
-        waited.map_err(|failure| {
+        waited.map(|exit| worse(exit, printed)).map_err(|failure| {
             self.name_from(shown);
             let failure = submit::once_taken(failure);
             Failure { exit: worse(self.worst, failure.exit), ..failure }

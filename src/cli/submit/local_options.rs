@@ -45,7 +45,7 @@ pub(in crate::cli) fn resolve(
 }
 
 /// Reads up to one byte over the limit, to detect input that is too large.
-fn read_input(source: impl Read) -> io::Result<Bytes> {
+pub(in crate::cli) fn read_input(source: impl Read) -> io::Result<Bytes> {
     let mut bytes = Vec::new();
     source.take(STDIN_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes.into())

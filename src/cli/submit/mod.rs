@@ -4,6 +4,7 @@ pub mod atomic;
 pub mod batch;
 pub mod batch_lines;
 mod csv_rows;
+pub(super) mod here;
 mod json_objects;
 pub(super) mod local_options;
 mod past_start_times;
@@ -25,11 +26,12 @@ use clap::Args;
 use crate::cli::jobs;
 use crate::cli::submit::local_options::resolve;
 use crate::cli::support::deadline::Deadline;
-use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::output::{Out, stdout_may_be_closed};
 use crate::cli::support::session::Session;
+use crate::cli::whole_output;
 use crate::cli::workers::{self, Need};
 use crate::clock;
 use crate::collections::CollectExt;
@@ -52,7 +54,7 @@ Examples:
   raftq submit --in 10m --retries 3 -- ./fetch   start in 10 minutes; up to 4 attempts
   raftq submit --at 03:00 --ttl 1h -- ./backup   start between 03:00 and 04:00, or expire
   raftq submit --tag gpu --priority 9 -- ./run   high priority, on a node with --tag gpu
-  raftq submit --chdir . --env CC -- make        in this directory, with your $CC
+  raftq submit --here --stdout log -- make       in this directory and environment
   raftq submit --after $A,$B -- ./merge          after both jobs have completed
   raftq submit --csv a.csv -- ./convert {name}   one job per row
   raftq submit --lines commands.txt              one job per shell command
@@ -105,7 +107,8 @@ pub struct SubmitArgs {
     #[arg(long, value_name = "ID", conflicts_with = "batch")]
     pub id: Option<JobId>,
 
-    /// Wait for the job and print its output instead of its id; exit code 8 if it fails.
+    /// Wait for the job and print its output instead of its id; exit code 8 if it fails, and 1 if a
+    /// command's output is incomplete.
     #[arg(long)]
     pub wait: bool,
 
@@ -182,28 +185,8 @@ impl SubmitArgs {
 
     /// Returns a copy with partial ids and id files resolved to full ids.
     pub(super) fn with_full_ids(&self, session: &Session) -> Result<Self, Failure> {
-        let mut args = self.clone();
-        if let Some(after) = &mut args.options.after {
-            let inputs = [
-                self.source(),
-                self.options.stdin_file.as_deref(),
-                self.payload.as_deref().map(Path::new),
-            ];
-            if after.contains(&Named::Stdin) && inputs.contains(&Some(Path::new("-"))) {
-                return Err(Failure::usage("stdin can be read only once: write --after @FILE"));
-            }
-            let ids = job_ids::all(after, Purpose::Change, session)?;
-            if ids.is_empty() {
-                return Err(Failure::usage(
-                    "the --after list is empty: omit the option to start the job immediately",
-                ));
-            }
-            *after = ids.into_iter().map(Named::from).collect();
-        }
-        if let Some(batch) = &mut args.options.in_batch {
-            *batch = job_ids::one(batch, Purpose::Change, session)?.into();
-        }
-        Ok(args)
+        let inputs = [self.source(), self.payload.as_deref().map(Path::new)];
+        Ok(Self { options: with_full_ids(&self.options, inputs, session)?, ..self.clone() })
     }
 
     fn asked(&self) -> JobOptions {
@@ -213,6 +196,33 @@ impl SubmitArgs {
             ..self.options.clone()
         }
     }
+}
+
+/// Resolves partial ids and id files to full ids. `inputs` are the other files that will be read.
+pub(super) fn with_full_ids(
+    options: &JobOptions,
+    inputs: [Option<&Path>; 2],
+    session: &Session,
+) -> Result<JobOptions, Failure> {
+    let stdin = Some(Path::new("-"));
+    let is_stdin_taken = inputs.contains(&stdin) || options.stdin_file.as_deref() == stdin;
+    let mut options = options.clone();
+    if let Some(after) = &mut options.after {
+        if after.contains(&Named::Stdin) && is_stdin_taken {
+            return Err(Failure::usage("stdin can be read only once: write --after @FILE"));
+        }
+        let ids = job_ids::all(after, Purpose::Change, session)?;
+        if ids.is_empty() {
+            return Err(Failure::usage(
+                "the --after list is empty: omit the option to start the job immediately",
+            ));
+        }
+        *after = ids.into_iter().map(Named::from).collect();
+    }
+    if let Some(batch) = &mut options.in_batch {
+        *batch = job_ids::one(batch, Purpose::Change, session)?.into();
+    }
+    Ok(options)
 }
 
 pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -362,13 +372,13 @@ fn end_of_output(
 
 /// Prints the job's output, and fails unless the job completed.
 fn print_end(job: &JobView, session: &Session, out: &mut Out) -> Outcome {
-    print_output(job, session.json(), out).map_err(|failure| {
+    let exit = whole_output::print(job, session, out).map_err(|failure| {
         failure.hint(format!("To see it: {} get {}", session.program(), job.id))
     })?;
     if job.status == Status::Completed {
-        return Ok(Exit::Ok);
+        return Ok(exit);
     }
-    Err(Failure::new(Exit::JobFailed, jobs::describe_end(job)))
+    Err(Failure::new(worse(exit, Exit::JobFailed), jobs::describe_end(job)))
 }
 
 fn body(args: &SubmitArgs) -> Result<Body, Failure> {

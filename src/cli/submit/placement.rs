@@ -9,6 +9,7 @@ use std::str::FromStr;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::submit::SubmitArgs;
+use crate::cli::submit::here;
 use crate::cli::submit::word::Word;
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
@@ -21,15 +22,16 @@ use crate::types::{QueueName, Tag};
 pub(in crate::cli) struct SubmitOptions {
     pub(in crate::cli) args: SubmitArgs,
     pub(in crate::cli) placement: Placement,
+    pub(in crate::cli) here: bool,
 }
 
 impl Args for SubmitOptions {
     fn augment_args(command: Command) -> Command {
-        Placement::allow(SubmitArgs::augment_args(command))
+        Placement::allow(SubmitArgs::augment_args(command.arg(here::flag())))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        Placement::allow(SubmitArgs::augment_args_for_update(command))
+        Placement::allow(SubmitArgs::augment_args_for_update(command.arg(here::flag())))
     }
 }
 
@@ -37,7 +39,7 @@ impl FromArgMatches for SubmitOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut args = SubmitArgs::from_arg_matches(matches)?;
         let placement = Placement::take(matches, &mut args);
-        Ok(Self { args, placement })
+        Ok(Self { args, placement, here: matches.get_flag(here::FLAG) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

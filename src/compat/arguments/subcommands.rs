@@ -9,7 +9,11 @@ use crate::cli::support::session::Session;
 use crate::cli::worker::WorkerArgs;
 
 pub fn logs(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
-    cli::logs::execute(&LogsOptions { args: args.clone(), full: false }, session, out)
+    cli::logs::execute(
+        &LogsOptions { args: args.clone(), full: false, attempt: None },
+        session,
+        out,
+    )
 }
 
 pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {

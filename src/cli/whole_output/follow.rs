@@ -1,0 +1,137 @@
+//! Fills the gaps in the live output of a command from its worker's files.
+//!
+//! Live output comes without delay, and even without a leader. But a slow reader misses a part, and
+//! any reader may miss a short attempt.
+
+use crate::cli::support::exit::Failure;
+use crate::cli::support::session::Session;
+use crate::cli::whole_output::{Position, is_command};
+use crate::client::output::Heard;
+use crate::types::{Fence, JobId};
+
+/// Receives the events in the order in which they are shown.
+type Show<'a> = &'a mut dyn FnMut(Heard) -> Result<(), Failure>;
+
+/// Follows the events of a live reader.
+pub(in crate::cli) struct Follower<'a> {
+    session: &'a Session,
+    id: JobId,
+    /// The next byte to show. Before the first attempt of a job that waits, the fence is 0.
+    position: Option<Position>,
+    /// The next event is the stored part of an output that was shown in full.
+    skips_excerpt: bool,
+    is_incomplete: bool,
+    /// Set at the first gap.
+    is_command: Option<bool>,
+}
+
+impl<'a> Follower<'a> {
+    pub(in crate::cli) fn new(id: JobId, session: &'a Session) -> Self {
+        let (position, is_command) = (None, None);
+        Self { session, id, position, skips_excerpt: false, is_incomplete: false, is_command }
+    }
+
+    /// Returns whether a command has printed something that was not shown.
+    pub(in crate::cli) fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    /// Shows an event, or the output that is missing in its place.
+    pub(in crate::cli) fn pass(&mut self, event: Heard, show: Show<'_>) -> Result<(), Failure> {
+        let offset = self.position.map_or(0, |position| position.offset);
+        let skips_excerpt = std::mem::take(&mut self.skips_excerpt);
+        match &event {
+            Heard::Waits => {
+                self.position.get_or_insert(Position::start(self.id, Fence(0)));
+            }
+            Heard::Attempt { fence, .. } => {
+                self.show_attempts_before(*fence, show)?;
+                self.position = Some(Position::start(self.id, *fence));
+            }
+            Heard::Bytes(_) if skips_excerpt => return Ok(()),
+            Heard::Bytes(bytes) => self.move_to(offset.saturating_add(bytes.len() as u64)),
+            Heard::Dropped(count) if self.has_files() => {
+                return self.show_until(offset.saturating_add(*count), show);
+            }
+            Heard::End if self.has_files() => {
+                let fence = self.position.map(|position| position.fence);
+                if let Some((_, length)) = self.lengths().find(|it| Some(it.0) == fence) {
+                    self.skips_excerpt = self.show_stored(length, show)?;
+                }
+                if self.skips_excerpt {
+                    return Ok(());
+                }
+                self.is_incomplete = true;
+            }
+            Heard::Dropped(_) | Heard::End | Heard::Later | Heard::Lost { .. } | Heard::Over(_) => {
+            }
+        }
+        show(event)
+    }
+
+    fn has_files(&mut self) -> bool {
+        let Self { session, id, .. } = *self;
+        *self
+            .is_command
+            .get_or_insert_with(|| session.get(id).map_or(true, |job| is_command(&job, session)))
+    }
+
+    fn move_to(&mut self, offset: u64) {
+        self.position.iter_mut().for_each(|position| position.offset = offset);
+    }
+
+    /// Returns the length of each finished attempt's output that has a file, oldest first.
+    fn lengths(&self) -> impl Iterator<Item = (Fence, u64)> + use<> {
+        let attempts = self.session.client().usage(self.id).into_iter().flat_map(|it| it.attempts);
+        attempts.filter_map(|it| Some((it.fence, it.usage.output_bytes?)))
+    }
+
+    /// Shows the rest of the current attempt, and the attempts between it and `next`.
+    fn show_attempts_before(&mut self, next: Fence, show: Show<'_>) -> Result<(), Failure> {
+        let Some(Position { id, fence: current, .. }) = self.position else { return Ok(()) };
+        for (fence, length) in self.lengths().filter(|it| (current..next).contains(&it.0)) {
+            if fence != current {
+                let past = self.session.get(id).map(|job| job.past).unwrap_or_default();
+                if let Some(past) = past.into_iter().find(|past| past.fence == fence) {
+                    show(Heard::Attempt { attempt: past.attempt, fence, worker: past.worker })?;
+                }
+                self.position = Some(Position::start(id, fence));
+            }
+            self.show_until(length, show)?;
+        }
+        Ok(())
+    }
+
+    /// Shows the output before the offset `end`, and reports what is missing of it.
+    fn show_until(&mut self, end: u64, show: Show<'_>) -> Result<(), Failure> {
+        if !self.show_stored(end, show)? {
+            self.is_incomplete = true;
+            let offset = self.position.map_or(0, |position| position.offset);
+            show(Heard::Dropped(end - offset))?;
+            self.move_to(end);
+        }
+        Ok(())
+    }
+
+    /// Shows the stored output before the offset `end`. Returns whether it reaches that far.
+    fn show_stored(&mut self, end: u64, show: Show<'_>) -> Result<bool, Failure> {
+        let Some(position) = &mut self.position else { return Ok(false) };
+        while position.offset < end {
+            let Ok(mut piece) = position.read(self.session) else { return Ok(false) };
+            let Some(room) = (end - position.offset).checked_sub(piece.dropped) else {
+                return Ok(false);
+            };
+            piece.bytes.truncate(usize::try_from(room).unwrap_or(usize::MAX));
+            if piece.bytes.is_empty() {
+                return Ok(false);
+            }
+            if piece.dropped > 0 {
+                self.is_incomplete = true;
+                show(Heard::Dropped(piece.dropped))?;
+            }
+            position.advance(&piece);
+            show(Heard::Bytes(piece.bytes))?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,72 @@
+//! Reads one attempt's full output in pieces, from the job's record or from its worker's files.
+
+use bytes::Bytes;
+
+use crate::cli::support::exit::{Effect, Failure};
+use crate::cli::support::session::{REQUEST_TIME, Session};
+use crate::client::client::CallOptions;
+use crate::jobs::output_layout::Layout;
+use crate::types::{Fence, JobId};
+use crate::wire::message::{Reply, Request};
+use crate::wire::output::full::FullOutput;
+
+/// A position in an attempt's output.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cli) struct Position {
+    pub(in crate::cli) id: JobId,
+    pub(in crate::cli) fence: Fence,
+    pub(in crate::cli) offset: u64,
+}
+
+/// The output at a position.
+pub(in crate::cli) struct Piece {
+    /// How many bytes before `bytes` are no longer stored.
+    pub(in crate::cli) dropped: u64,
+    pub(in crate::cli) bytes: Bytes,
+    /// `None` if the worker has not recorded the streams.
+    pub(in crate::cli) layout: Option<Layout>,
+    pub(in crate::cli) next: Next,
+}
+
+/// What follows a piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cli) enum Next {
+    /// There may be more output now.
+    More,
+    /// The attempt is running, and has printed no more yet.
+    Later,
+    End,
+    /// The attempt has ended without a report, so output may be missing.
+    Unknown,
+}
+
+impl Position {
+    pub(in crate::cli) fn start(id: JobId, fence: Fence) -> Self {
+        Self { id, fence, offset: 0 }
+    }
+
+    /// Reads the piece at this position, without advancing.
+    pub(in crate::cli) fn read(self, session: &Session) -> Result<Piece, Failure> {
+        let Self { id, fence, offset } = self;
+        let request =
+            Request::ReadFullOutput { id, fence: Some(fence), from: offset, relayed: false };
+        let options = CallOptions::timeout(session.limit().unwrap_or(REQUEST_TIME));
+        let reply = session.told(session.client().call(request, options), Effect::Reads)?;
+        let Reply::FullOutput(output) = reply else {
+            return Err(Failure::other("a node sent an unexpected response"));
+        };
+        let FullOutput { from, bytes, running, length, layout, .. } = *output;
+        let (from, next) = match length {
+            Some(length) if bytes.is_empty() => (length, Next::End),
+            Some(length) if from.saturating_add(bytes.len() as u64) >= length => (from, Next::End),
+            None if bytes.is_empty() => (from, if running { Next::Later } else { Next::Unknown }),
+            Some(_) | None => (from, Next::More),
+        };
+        Ok(Piece { dropped: from.saturating_sub(offset), bytes, layout, next })
+    }
+
+    pub(in crate::cli) fn advance(&mut self, piece: &Piece) {
+        let passed = piece.dropped.saturating_add(piece.bytes.len() as u64);
+        self.offset = self.offset.saturating_add(passed);
+    }
+}
