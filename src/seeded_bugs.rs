@@ -161,10 +161,12 @@ pub enum Bug {
     LinksAssumed,
     /// The leader does not slow down for a voter that is catching up.
     LaggingVoterIgnored,
+    /// A job resumes from its checkpoints although an input has run again.
+    StaleStepsReplayed,
 }
 
 impl Bug {
-    pub const ALL: [Self; 72] = [
+    pub const ALL: [Self; 73] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -237,6 +239,7 @@ impl Bug {
         Self::StallUnreported,
         Self::LinksAssumed,
         Self::LaggingVoterIgnored,
+        Self::StaleStepsReplayed,
     ];
 
     #[must_use]
@@ -314,6 +317,7 @@ impl Bug {
             Self::StallUnreported => "stall-unreported",
             Self::LinksAssumed => "links-assumed",
             Self::LaggingVoterIgnored => "lagging-voter-ignored",
+            Self::StaleStepsReplayed => "stale-steps-replayed",
         }
     }
 }

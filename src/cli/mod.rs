@@ -60,6 +60,7 @@ use crate::cli::checkpoints::{CursorArgs, StepArgs};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::cron::CronOptions;
 use crate::cli::dead::DeadArgs;
+use crate::cli::dead::update::UpdateArgs;
 use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
 use crate::cli::dev::DevArgs;
 use crate::cli::doctor::DoctorArgs;
@@ -178,6 +179,8 @@ enum MainCommand {
     Cancel(CancelArgs),
     /// Skip the remaining delay or backoff of pending jobs.
     RunNow(RunNowArgs),
+    /// Change the needs, slots, timeout, priority or tags of pending jobs.
+    Update(UpdateArgs),
     /// Print or follow a job's output.
     Logs(LogsOptions),
     /// Print a completed job's stdout, byte for byte.
@@ -251,8 +254,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Jobs",
         &[
-            "submit", "run", "get", "list", "wait", "cancel", "run-now", "logs", "result",
-            "inputs", "show", "why", "dead", "workflow",
+            "submit", "run", "get", "list", "wait", "cancel", "run-now", "update", "logs",
+            "result", "inputs", "show", "why", "dead", "workflow",
         ],
     ),
     ("Queues and schedules", &["queue", "cron", "batch"]),
@@ -323,6 +326,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         }
         MainCommand::Token(args) => token::run(args, &session()?, out),
         MainCommand::Top(args) => top::run(args, &session()?, out),
+        MainCommand::Update(args) => dead::update::run(args, &session()?, out),
         MainCommand::Wait(args) => jobs::wait(args, &session()?, out),
         MainCommand::Watch(args) => watch::run(args, &session()?, out),
         MainCommand::Why(args) => why::run(args, &session()?, out),

@@ -213,6 +213,13 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
 pub(super) fn record_fields(record: &JobRecord, session: &Session) -> Vec<(&'static str, String)> {
     let mut fields = options_and_lease(&record.job, record.lease, session);
     fields.extend(usage_fields(&record.job, record.usage.as_ref(), session));
+    if record.stale_inputs {
+        let work = match record.job.status == Status::Completed {
+            true => "its result may be out of date",
+            false => "it cannot resume from its steps, and a retry needs --restart",
+        };
+        fields.push(("stale", format!("an input ran again after this job had started, so {work}")));
+    }
     fields
 }
 

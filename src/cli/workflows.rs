@@ -2,13 +2,16 @@
 
 use clap::{Args, Subcommand};
 
+use crate::cli::dead::report_stale_results;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
 use crate::format::display::{grouped, plain};
 use crate::format::job_references::Named;
-use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape, format_counts};
+use crate::format::shapes::workflow::{
+    WorkflowChangedShape, WorkflowShape, format_counts, format_stale,
+};
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::types::JobId;
 
@@ -34,7 +37,8 @@ enum WorkflowVerb {
     Show(Member),
     /// Retry all failed and cancelled jobs of a workflow.
     ///
-    /// Completed jobs do not run again, and saved steps are kept. Prints the number of jobs.
+    /// Completed jobs do not run again, and saved steps are kept. A job whose steps are based on
+    /// an input that runs again needs `raftq dead retry --restart`. Prints the number of jobs.
     Retry(Member),
     /// Cancel all pending and running jobs of a workflow.
     ///
@@ -63,20 +67,26 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
         WorkflowVerb::Retry(member) => {
             let id = job_ids::one(&member.id, Purpose::Change, session)?;
             let count = session.told(client.retry_workflow(id), Effect::Writes)?;
-            show_count(id, count, session, out)?;
+            show_count(id, count, &report_stale_results(&[id], session), session, out)?;
         }
         WorkflowVerb::Cancel(member) => {
             let id = job_ids::one(&member.id, Purpose::Change, session)?;
             let count = session.told(client.cancel_workflow(id), Effect::Writes)?;
-            show_count(id, count, session, out)?;
+            show_count(id, count, &[], session, out)?;
         }
     }
     out.flush().map(|()| Exit::Ok)
 }
 
-fn show_count(id: JobId, count: u64, session: &Session, out: &mut Out) -> Result<(), Failure> {
+fn show_count(
+    id: JobId,
+    count: u64,
+    stale: &[JobId],
+    session: &Session,
+    out: &mut Out,
+) -> Result<(), Failure> {
     match session.json() {
-        true => out.json(&WorkflowChangedShape::new(id, count)),
+        true => out.json(&WorkflowChangedShape::new(id, count, stale)),
         false => out.line(&count.to_string()),
     }
 }
@@ -87,6 +97,9 @@ fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Fai
     if let Some(first) = &workflow.first_failure {
         let (name, error) = (plain(&first.name), plain(&first.error));
         out.line(&format!("first {}: {name}, job {}: {error}", first.status.as_str(), first.id))?;
+    }
+    if let Some(stale) = format_stale(&workflow.stale_inputs) {
+        out.line(&stale)?;
     }
     out.line("")?;
     let mut table = Table::new(&[

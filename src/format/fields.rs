@@ -18,7 +18,7 @@ use crate::jobs::lease::Lease;
 const REPEATED_BYTES_MAX: usize = 200;
 
 /// Parses a value in the same way as the command line.
-pub(super) fn from_str<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+pub(crate) fn from_str<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,
@@ -36,7 +36,7 @@ pub(super) fn lease_or_auto<'de, D: Deserializer<'de>>(
 }
 
 /// Reads one value, or a list of them.
-pub(super) fn one_or_many<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
+pub(crate) fn one_or_many<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,
@@ -84,7 +84,7 @@ pub(super) fn metadata<'de, D: Deserializer<'de>>(
 }
 
 /// Reads needs as an object, a `NAME=AMOUNT` string, or a list of such strings.
-pub(super) fn needs<'de, D: Deserializer<'de>>(
+pub(crate) fn needs<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<NeedList>>, D::Error> {
     let texts = Option::<Pairs<Count>>::deserialize(deserializer)?.map(|pairs| match pairs {
@@ -114,7 +114,7 @@ fn present<V>(object: BTreeMap<String, Option<V>>) -> impl Iterator<Item = (Stri
 
 /// Reads a whole number. Also accepts `3.0`, because data analysis tools use floats for any column
 /// with an empty cell.
-pub(super) fn counted<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+pub(crate) fn counted<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: FromStr<Err: Display>,

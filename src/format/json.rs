@@ -85,6 +85,10 @@ pub struct JobShape {
     /// The saved steps and cursors. Present only if a single job was requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checkpoints: Vec<CheckpointShape>,
+    /// An input has run again since the job produced its result, steps or cursors. Present only if
+    /// a single job was requested.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stale_inputs: bool,
     /// In lists: the start of the command or payload, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     preview: Option<String>,
@@ -127,12 +131,13 @@ impl JobShape {
 
     /// Like [`JobShape::whole`], with the job's lease, usage and checkpoints.
     pub(crate) fn of_record(record: &JobRecord) -> Self {
-        let JobRecord { job, lease, usage, checkpoints } = record;
+        let JobRecord { job, lease, usage, checkpoints, stale_inputs } = record;
         let usage = usage.as_ref().zip(job.fence);
         Self {
             attempt_lease: lease.map(AttemptLeaseShape::from),
             usage: usage.map(|(usage, last)| JobUsageShape::new(usage, last)).unwrap_or_default(),
             checkpoints: checkpoints.iter().map(CheckpointShape::without_value).collect(),
+            stale_inputs: *stale_inputs,
             ..Self::whole(job)
         }
     }
@@ -176,6 +181,7 @@ impl From<&JobView> for JobShape {
             attempt_lease: None,
             usage: JobUsageShape::default(),
             checkpoints: Vec::new(),
+            stale_inputs: false,
             preview: job.preview.clone(),
             body: None,
             timeline: None,

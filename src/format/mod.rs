@@ -5,7 +5,7 @@ pub mod change;
 pub mod cron;
 pub mod crontab;
 pub mod display;
-mod fields;
+pub(crate) mod fields;
 pub(crate) mod input_limits;
 pub mod job_options;
 pub mod job_references;

@@ -17,6 +17,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::duration::format_ms;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
+use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{NewJob, Serves, Status};
 use crate::jobs::lease::{ForgetOutcome, ProcessClaim};
 use crate::jobs::limits::LimitsChange;
@@ -183,6 +184,8 @@ commands! {
         WriteCheckpoints(writes: Vec<CheckpointWrite>) = 49 as List,
         /// Retries jobs, and discards their checkpoints. See [`Command::RetryJobIgnoringAfter`].
         RestartJob(ids: Vec<JobId>, ignores_after: bool) = 50,
+        /// Changes the options of pending jobs, or with `for_retry` of failed and cancelled jobs.
+        UpdateJobs(ids: Vec<JobId>, correction: Box<Correction>, for_retry: bool) = 51,
     }
 }
 
@@ -199,6 +202,7 @@ impl Command {
             | Self::RetryJob(_)
             | Self::RetryJobIgnoringAfter(_)
             | Self::RestartJob(..)
+            | Self::UpdateJobs(..)
             | Self::ChangeLimits(_)
             | Self::ChangeGroupRules(..)
             | Self::RunNow(_)
@@ -274,6 +278,7 @@ impl Command {
             | Self::WriteCheckpoints(_)
             | Self::RestartJob(..)
             | Self::ForgetWorker(_) => Level::RESILIENCE,
+            Self::UpdateJobs(..) => Level::PLACEMENT,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
             | Self::CancelJob(_)
@@ -302,6 +307,7 @@ impl Command {
             | Self::RetryJob(ids)
             | Self::RetryJobIgnoringAfter(ids)
             | Self::RestartJob(ids, _)
+            | Self::UpdateJobs(ids, ..)
             | Self::RunNow(ids) => ids,
             Self::CloseBatch(callback) => std::slice::from_ref(callback),
             _ => &[],
@@ -327,6 +333,7 @@ impl Command {
             | Self::PurgeJob(ids)
             | Self::RunNow(ids)
             | Self::RestartJob(ids, _)
+            | Self::UpdateJobs(ids, ..)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
             Self::WriteCheckpoints(writes) => describe_list(writes, |write| write.job),
             Self::ExtendAttempt(it) => format!("{} by {}", it.job, format_ms(it.total_ms)),
@@ -650,7 +657,8 @@ pub enum QueueOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryOutcome {
     Retried,
-    /// Only failed and cancelled jobs can be retried.
+    /// Only failed and cancelled jobs can be retried. If the job has one of those statuses, its
+    /// checkpoints are based on stale inputs, so it can only be restarted.
     Refused(Status),
     /// Another job now holds the unique key. The field is that job's id.
     Taken(JobId),

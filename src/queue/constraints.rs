@@ -1,7 +1,6 @@
 //! The constraints of one job: state that decides when it may start, and when it must end.
 //!
-//! A job's submitted options never change, because they identify the job. Constraints exist from
-//! [`crate::types::Level::ORDERING`] on.
+//! Constraints exist from [`crate::types::Level::ORDERING`] on.
 
 use serde::{Deserialize, Serialize};
 

@@ -288,8 +288,7 @@ impl Job {
 
     /// Returns whether `body` matches the hash of the body that was submitted.
     pub(crate) fn has_body(&self, body: &[u8]) -> bool {
-        let asked = self.asked().map(|options| &**options);
-        job_content(&self.queue, self.kind, body, asked) == self.content
+        job_content(&self.queue, self.kind, body, self.submitted_options()) == self.content
     }
 
     /// Like [`Job::whole`], but returns the body as it was submitted.
@@ -312,7 +311,12 @@ impl Job {
         }
     }
 
-    /// Returns the options as submitted.
+    /// Returns the options that identify the job, unless they are the defaults.
+    pub(in crate::queue) fn submitted_options(&self) -> Option<&Options> {
+        self.extra.as_ref()?.submitted_options()
+    }
+
+    /// Returns the options in force.
     #[must_use]
     pub fn options(&self) -> &Options {
         self.asked().map_or(Options::NONE, |options| options)

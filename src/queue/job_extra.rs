@@ -70,6 +70,10 @@ pub struct Extra {
     pub usage: Box<[AttemptUsage]>,
     /// Never empty.
     pub checkpoints: Option<Arc<Checkpoints>>,
+    /// Set if a batch member or a purged prerequisite has changed since the job last started.
+    pub has_stale_inputs: bool,
+    /// The options as submitted, if an update has made `options` differ from them.
+    pub submitted: Option<Arc<Options>>,
 }
 
 /// An earlier attempt.
@@ -123,6 +127,14 @@ impl Extra {
         *self == Self::default()
     }
 
+    /// Returns the options that identify the job, unless they are the defaults.
+    pub(in crate::queue) fn submitted_options(&self) -> Option<&Options> {
+        match self.submitted.as_deref() {
+            Some(submitted) => (submitted != Options::NONE).then_some(submitted),
+            None => self.options.as_deref(),
+        }
+    }
+
     /// Returns whether the job waits for other jobs.
     #[must_use]
     pub fn is_tied_up(&self) -> bool {
@@ -154,7 +166,8 @@ impl Extra {
     /// Returns the size for the byte limits.
     #[must_use]
     pub fn weight(&self) -> u64 {
-        let options = self.options.as_ref().map_or(0, |options| options.memory() as u64);
+        let options: u64 =
+            self.options.iter().chain(&self.submitted).map(|it| it.memory() as u64).sum();
         let past: u64 = self.past.iter().map(|past| PAST_BYTES + past.error.len() as u64).sum();
         let progress = self.progress.as_ref().map_or(0, |it| PROGRESS_BYTES + it.note.len() as u64);
         let members = self.members.as_ref().map_or(0, |_| MEMBERS_BYTES);
@@ -192,6 +205,8 @@ impl Extra {
             retained_for: None,
             usage,
             checkpoints: None,
+            has_stale_inputs: false,
+            submitted: None,
         } = self
         else {
             return false;
@@ -218,6 +233,8 @@ impl Extra {
             retained_for,
             usage,
             checkpoints,
+            has_stale_inputs,
+            submitted,
         } = self;
         let time = |at: &Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         let mut fold = Fold::new(b'x');
@@ -264,8 +281,22 @@ impl Extra {
         if let Some(checkpoints) = checkpoints {
             fold.u8(b'k').id(&checkpoints.hash());
         }
+        if *has_stale_inputs {
+            fold.u8(b'I');
+        }
+        if submitted.is_some() {
+            fold_corrected(options.as_deref().unwrap_or(Options::NONE), &mut fold);
+        }
         Content::of(&fold)
     }
+}
+
+/// Hashes the options that an update can change.
+fn fold_corrected(options: &Options, fold: &mut Fold) {
+    let size = options.size();
+    fold.u8(b'S').u8(options.priority).u64(options.timeout_ms.unwrap_or_default());
+    fold.bytes(options.tags.joined().as_bytes());
+    fold.u64(u64::from(size.slots())).bytes(size.needs.as_str().as_bytes());
 }
 
 /// Hashes the options that are not part of a job's identity.

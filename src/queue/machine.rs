@@ -338,6 +338,9 @@ impl Machine {
                 RetryMode { ignores_after, restarts: true },
                 events,
             )),
+            Command::UpdateJobs(ids, correction, for_retry) => Outcome::JobsChanged(
+                ids.iter().map(|id| self.update_job(*id, correction, *for_retry)).collect(),
+            ),
             Command::WriteCheckpoints(writes) => {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
             }

@@ -260,6 +260,13 @@ pub(super) fn queue_changed(outcome: &QueueOutcome) -> Reply {
 pub(super) fn retried(outcome: &RetryOutcome) -> Result<(), Refusal> {
     match outcome {
         RetryOutcome::Retried => Ok(()),
+        RetryOutcome::Refused(status @ (Status::Failed | Status::Cancelled)) => {
+            let flag = if *status == Status::Cancelled { " --cancelled" } else { "" };
+            Err(Refusal::failed_precondition(format!(
+                "an input ran again after this job had started, so its saved steps and cursors are \
+                 stale: to run it from the beginning, use `raftq dead retry --restart{flag}`"
+            )))
+        }
         RetryOutcome::Refused(status) => Err(Refusal::failed_precondition(format!(
             "the job is {}: only failed or cancelled jobs can be retried",
             status.as_str()

@@ -74,6 +74,9 @@ impl<W> Replica<W> {
             Request::RetryJobsIgnoringAfter { ids } => {
                 self.propose_single(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
             }
+            Request::UpdateJobs { ids, options, for_retry } => {
+                self.propose_single(Command::UpdateJobs(ids, options, for_retry), waiter, arrived);
+            }
             Request::ExtendAttempt(extension) => {
                 self.propose_single(Command::ExtendAttempt(extension), waiter, arrived);
             }

@@ -190,6 +190,8 @@ kinds! {
     RESTART_JOBS = 0x68 in crate,
     /// Reads the jobs that are connected to one job.
     GET_WORKFLOW = 0x69 in crate,
+    /// Changes the options of existing jobs.
+    UPDATE_JOBS = 0x6a in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,

@@ -197,6 +197,7 @@ impl Reply {
             Self::Checkpoints(it) => checkpoints_bytes_max(&it.checkpoints),
             Self::Workflow(it) => {
                 let ids = it.retryable.len() + it.unfinished.len() + it.queues.len();
+                let ids = ids + it.stale_inputs.len();
                 (1 + it.stages.len()) * ITEM_OVERHEAD_BYTES + ids * RESULT_BYTES
             }
             Self::Usage(usage) => usage_bytes_max(usage),
@@ -503,12 +504,18 @@ struct RecordBody {
     usage: Option<JobUsage>,
     #[serde(default, deserialize_with = "list")]
     checkpoints: Vec<Checkpoint>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    stale_inputs: bool,
 }
 
 fn encode_record(record: &JobRecord) -> Bytes {
-    let JobRecord { job, lease, usage, checkpoints } = record;
-    let added =
-        RecordBody { lease: *lease, usage: usage.clone(), checkpoints: checkpoints.clone() };
+    let JobRecord { job, lease, usage, checkpoints, stale_inputs } = record;
+    let added = RecordBody {
+        lease: *lease,
+        usage: usage.clone(),
+        checkpoints: checkpoints.clone(),
+        stale_inputs: *stale_inputs,
+    };
     let (added, mut body) = (RecordKey { record: Some(added) }, BytesMut::new());
     reads::add_pair(&named::encode(job), &named::encode(&added), &mut body);
     body.freeze()
@@ -517,8 +524,14 @@ fn encode_record(record: &JobRecord) -> Bytes {
 fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
     let job: Box<JobView> = named::decode(name, body)?;
     Ok(match named::decode::<RecordKey>(name, body)?.record {
-        Some(RecordBody { lease, usage, checkpoints }) => {
-            Reply::JobRecord(Box::new(JobRecord { job: *job, lease, usage, checkpoints }))
+        Some(RecordBody { lease, usage, checkpoints, stale_inputs }) => {
+            Reply::JobRecord(Box::new(JobRecord {
+                job: *job,
+                lease,
+                usage,
+                checkpoints,
+                stale_inputs,
+            }))
         }
         None => Reply::Job(job),
     })

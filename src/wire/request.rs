@@ -13,6 +13,7 @@ use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::groups::{GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
+use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::lease::Process;
 use crate::jobs::limits::LimitsChange;
@@ -478,6 +479,16 @@ requests! {
         } = RESTART_JOBS,
         /// Reads the jobs that are connected to a job: `Reply::Workflow`. Linearizable on any node.
         GetWorkflow { id: JobId } = GET_WORKFLOW,
+        /// Changes the options of pending jobs: `Reply::Retried`. Leader only.
+        UpdateJobs {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+            options: Box<Correction>,
+            /// Change failed and cancelled jobs instead, which the caller is about to retry.
+            #[serde(default)]
+            for_retry: bool,
+        } = UPDATE_JOBS,
     }
 }
 
@@ -543,6 +554,8 @@ impl Request {
             Self::RestartJobs { .. } => const { &row((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "restart").since(Level::RESILIENCE) },
             // Repeating the request could skip the job's next backoff too.
             Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "skip the delay of").since(Level::GROUPS) },
+            // A repeat would be rejected if the update has let the job start.
+            Self::UpdateJobs { .. } => const { &row((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "update").since(Level::PLACEMENT) },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "purge") },
             Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, CHANGES | SIGNED, "prepare to purge").since(Level::RESILIENCE) },
             Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, CHANGES | SIGNED, "prepare to change").since(Level::RESILIENCE) },
@@ -623,6 +636,10 @@ impl Request {
             | Self::RestartJobs { ids, .. }
             | Self::StageJobs { ids, .. } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
+            }
+            Self::UpdateJobs { ids, options, .. } => {
+                check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
+                check_fault(name, options.fault())?;
             }
             Self::WaitJobs { ids, wait_ms } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
@@ -856,6 +873,7 @@ impl Request {
             | Self::RunNow { ids }
             | Self::StageJobs { ids, .. }
             | Self::RestartJobs { ids, .. }
+            | Self::UpdateJobs { ids, .. }
             | Self::PurgeJobs { ids } => ids.clone(),
             Self::UpdateJobStatus(update) => vec![update.job],
             Self::ExtendAttempt(extension) => vec![extension.job],

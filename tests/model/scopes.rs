@@ -308,6 +308,7 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::SmallJobsUseTurn
         | Bug::StepOverwritten
         | Bug::RetryDiscardsSteps
+        | Bug::StaleStepsReplayed
         | Bug::StaleAttemptSaves
         | Bug::CursorRewinds
         | Bug::AssignmentHidesSteps

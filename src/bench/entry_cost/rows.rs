@@ -7,6 +7,7 @@ use crate::jobs::cron::{Missed, NewCron, Placing};
 use crate::jobs::dependencies::AFTER_MAX;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{Body, NewJob, Verdict, WORKER_SLOTS_MAX};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::Options;
@@ -21,7 +22,7 @@ use super::node::{Cost, Fixture, Node, after, id, ids, job, payload, registratio
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 41] = [
+pub(crate) const ROWS: [Row; 42] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -92,6 +93,7 @@ pub(crate) const ROWS: [Row; 41] = [
     ("ChangeGroupRules", "set a limit that blocks all groups", blocked_groups, 2_300),
     ("ReportAttempts", "each report holds another group", held_groups, 2_400),
     ("RunNow", "delayed jobs of different groups", hurried, 31_000),
+    ("UpdateJobs", "ready jobs of different groups", updated, 60_000),
     ("WriteCheckpoints", "one step of a job in a flooded group", saved_step, 50),
 ];
 
@@ -695,6 +697,17 @@ fn hurried(jobs: u64) -> Cost {
     Node::new(fixture).longest(|node| {
         node.ask(Request::RunNow { ids: ids(0..count) });
         assert_eq!(node.machine().counts().held, jobs - count);
+    })
+}
+
+fn updated(jobs: u64) -> Cost {
+    let (mut fixture, count) = (at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::PLACEMENT);
+    fixture.submit((0..jobs).map(|at| in_group(at, at, Options::default())));
+    let options = Box::new(Correction { priority: Some(9), ..Correction::default() });
+    Node::new(fixture).longest(|node| {
+        node.ask(Request::UpdateJobs { ids: ids(0..count), options, for_retry: false });
+        assert_eq!(node.machine().job(id(0)).unwrap().options().priority, 9);
     })
 }
 

@@ -3,9 +3,11 @@
 use crate::cli::support::exit::narrate;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
+use crate::format::shapes::workflow::format_stale;
 use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
-use crate::types::JobId;
+use crate::tasks::block_on;
+use crate::types::{JobId, Level};
 
 /// Maximum number of retried jobs that are checked for failed dependencies.
 const EXPLAINED_MAX: usize = 16;
@@ -24,4 +26,17 @@ pub(super) fn explain_blocked(retried: &[JobId], session: &Session) {
             narrate(&format!("raftq: job {id}: {}", why.sentence(reason)));
         }
     }
+}
+
+/// Names and returns the completed jobs whose results a retry of these jobs has made stale.
+pub(in crate::cli) fn report_stale_results(retried: &[JobId], session: &Session) -> Vec<JobId> {
+    let client = session.async_client();
+    if !client.has_seen_level(Level::PLACEMENT) {
+        return Vec::new();
+    }
+    let stale = block_on(client.stale_results(retried));
+    if let Some(text) = format_stale(&stale) {
+        narrate(&format!("raftq: {text}. Completed jobs do not run again: submit new ones"));
+    }
+    stale
 }

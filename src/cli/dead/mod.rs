@@ -2,12 +2,14 @@
 
 mod dependents;
 mod purged_inputs;
+pub(super) mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+pub(in crate::cli) use crate::cli::dead::dependents::report_stale_results;
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, name_unchanged, show_changed};
 use crate::cli::show;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
@@ -23,8 +25,11 @@ use crate::format::display::{counted_jobs, quote};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
 use crate::format::number::Number;
+use crate::format::shapes::correction::CorrectionOptions;
+use crate::format::shapes::workflow::StaleShape;
 use crate::format::values;
 use crate::jobs::bulk::RetryMode;
+use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, Status};
 use crate::types::{GroupName, JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
@@ -47,6 +52,7 @@ prints the number of jobs.";
     raftq dead list                      list failed jobs and their errors\n  \
     raftq dead show ID                   show each attempt\n  \
     raftq dead retry ID                  run a failed job again\n  \
+    raftq dead retry ID --need mem=8GiB  run it again with more memory\n  \
     raftq dead retry --all --queue mail  retry all failed jobs of a queue\n  \
     raftq dead purge --all               delete all failed jobs\n\n\
     These commands accept only failed jobs. With --cancelled, the `retry` and `purge` commands \
@@ -69,8 +75,9 @@ pub enum DeadVerb {
     /// A retried job keeps its place in the queue and gets all its attempts again. It still waits
     /// for its start time and for its dependencies (--after). If a dependency has failed, the job
     /// waits until that dependency is retried and completes. Saved steps do not run again.
+    /// If an input has run again since they were saved, the job needs --restart.
     #[command(
-        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after] [--restart]",
+        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart] [NEW OPTIONS]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after] [--restart] [NEW OPTIONS]",
         after_help = format!(
             "{PICK_HELP} A retry skips and reports a job that cannot run and would block an \
              ordered group; the exit code is then 1."
@@ -82,6 +89,11 @@ pub enum DeadVerb {
         override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--after ID]",
         mut_arg("ignore_after", |arg| arg.hide(true)),
         mut_arg("restart", |arg| arg.hide(true)),
+        mut_arg("need", |arg| arg.hide(true)),
+        mut_arg("slots", |arg| arg.hide(true)),
+        mut_arg("job_timeout", |arg| arg.hide(true)),
+        mut_arg("priority", |arg| arg.hide(true)),
+        mut_arg("tags", |arg| arg.hide(true)),
         after_help = PICK_HELP
     )]
     Purge(PickArgs),
@@ -158,6 +170,10 @@ pub struct PickArgs {
     /// Also accept jobs that were cancelled.
     #[arg(long, conflicts_with = "all")]
     pub cancelled: bool,
+
+    /// New options for the retried jobs.
+    #[command(flatten)]
+    pub options: CorrectionOptions,
 }
 
 impl DeadArgs {
@@ -169,17 +185,24 @@ impl DeadArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
-    Retry(RetryMode),
+enum Operation<'a> {
+    Retry(RetryMode, &'a Correction),
     Purge,
 }
 
-impl Operation {
+impl Operation<'_> {
     fn send(self, ids: &[JobId], session: &Session) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
-            Self::Retry(mode) => session.retry_in_mode(ids, mode),
+            Self::Retry(mode, correction) => session.retry_in_mode(ids, mode, correction),
             Self::Purge => session.purge(ids),
         }
+    }
+
+    /// Warns about the consequences for the changed jobs, and returns the jobs with stale results.
+    fn report(self, changed: &[JobId], session: &Session) -> Vec<JobId> {
+        let Self::Retry(_, correction) = self else { return Vec::new() };
+        update::warn_if_too_large(changed.first().copied(), correction, session);
+        report_stale_results(changed, session)
     }
 
     /// Returns whether the operation applies to a job in this status. For a pending job, the
@@ -189,7 +212,7 @@ impl Operation {
     }
 
     fn ignores_after(self) -> bool {
-        matches!(self, Self::Retry(mode) if mode.ignores_after)
+        matches!(self, Self::Retry(mode, _) if mode.ignores_after)
     }
 
     /// Returns whether the jobs wait for their prerequisites again.
@@ -206,21 +229,21 @@ impl Operation {
     /// The job's status after the operation.
     fn word(self) -> &'static str {
         match self {
-            Self::Retry(_) => "pending",
+            Self::Retry(..) => "pending",
             Self::Purge => "purged",
         }
     }
 
     fn not_done(self) -> &'static str {
         match self {
-            Self::Retry(_) => "not retried",
+            Self::Retry(..) => "not retried",
             Self::Purge => "not purged",
         }
     }
 
     fn done(self) -> &'static str {
         match self {
-            Self::Retry(_) => "retried",
+            Self::Retry(..) => "retried",
             Self::Purge => "purged",
         }
     }
@@ -242,7 +265,12 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
         }
         DeadVerb::Retry(args) => {
             let mode = RetryMode { ignores_after: args.ignore_after, restarts: args.restart };
-            pick(Operation::Retry(mode), args, session, out)
+            let correction = args.options.correction().map_err(Failure::usage)?;
+            pick(Operation::Retry(mode, &correction), args, session, out)
+        }
+        DeadVerb::Purge(args) if !args.options.flags().is_empty() => {
+            let flags = args.options.flags();
+            Err(Failure::usage(format!("{} applies only to `dead retry`", flags.trim_start())))
         }
         DeadVerb::Purge(args) if args.ignore_after || args.restart => {
             let flag = if args.restart { "--restart" } else { "--ignore-after" };
@@ -252,7 +280,7 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-fn pick(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
+fn pick(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
     if args.all {
         return all(deed, args, session, out);
     }
@@ -341,7 +369,7 @@ fn not_dead(job: &JobView, session: &Session) -> Failure {
 /// Applies the operation to the given jobs in order, but only to failed jobs. Without this check,
 /// the nodes would also retry cancelled jobs or purge any finished job.
 fn named(
-    deed: Operation,
+    deed: Operation<'_>,
     ids: &[JobId],
     cancelled_too: bool,
     session: &Session,
@@ -370,13 +398,17 @@ fn named(
     if deed != Operation::Purge {
         purged_inputs::warn(outlines.iter(), session);
     }
-    let mut sent = deed.send(&picked, session).inspect_err(stopped)?.into_iter();
+    let sent = deed.send(&picked, session).inspect_err(stopped)?;
+    let changed = picked.iter().zip(&sent).filter(|(_, result)| result.is_ok());
+    let changed: Vec<JobId> = changed.map(|(id, _)| *id).collect();
+    let mut sent = sent.into_iter();
     let omitted = || Err(Failure::other("the node's response omits this job"));
     let results = checks.into_iter().map(|check| {
         check.and_then(|()| sent.next().unwrap_or_else(omitted)).map(|()| deed.word())
     });
     let exit = show_changed(ids.iter().copied().zip(results), deed.not_done(), session, out)?;
     dependents::explain_blocked(&tied, session);
+    deed.report(&changed, session);
     Ok(exit)
 }
 
@@ -388,11 +420,13 @@ struct CountShape {
     #[serde(skip_serializing_if = "Option::is_none")]
     purged: Option<Number>,
     left: Number,
+    #[serde(flatten)]
+    stale: StaleShape,
 }
 
 /// Applies the operation once to every failed job. The whole list is fetched first. Otherwise, a
 /// retried job could fail again and reappear forever.
-fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
+fn all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut dead = all_dead(args, session)?;
     let total = dead.len() as u64;
     let is_purge = deed == Operation::Purge;
@@ -403,6 +437,7 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
     }
     let (mut done, mut left) = (0u64, skipped.len() as u64);
     let mut exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
+    let mut changed = Vec::new();
     let mut after = args.after;
     for chunk in dead.chunks(deed.part_len()) {
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
@@ -424,7 +459,10 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
             })?;
         for (id, result) in ids.iter().zip(results) {
             match result {
-                Ok(()) => done += 1,
+                Ok(()) => {
+                    done += 1;
+                    changed.push(*id);
+                }
                 Err(failure) => {
                     left += 1;
                     exit = worse(exit, failure.exit);
@@ -439,12 +477,13 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
     let tied =
         dead.iter().map(|it| &it.job).filter(|job| deed.keeps_order() && job.options().is_tied());
     dependents::explain_blocked(&tied.map(|job| job.id).collect::<Vec<_>>(), session);
+    let stale = StaleShape::new(&deed.report(&changed, session));
     if session.json() {
         let (retried, purged) = match deed {
-            Operation::Retry(_) => (Some(Number(done)), None),
+            Operation::Retry(..) => (Some(Number(done)), None),
             Operation::Purge => (None, Some(Number(done))),
         };
-        out.json(&CountShape { retried, purged, left: Number(left) })?;
+        out.json(&CountShape { retried, purged, left: Number(left), stale })?;
     } else {
         out.line(&done.to_string())?;
     }
@@ -455,7 +494,7 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
 /// Removes the jobs that must not be retried. Returns those that would block an ordered group, each
 /// with an explanation.
 fn prepare_retry(
-    deed: Operation,
+    deed: Operation<'_>,
     dead: &mut Vec<FailedJob>,
     session: &Session,
 ) -> Result<BTreeMap<JobId, String>, Failure> {
@@ -519,11 +558,12 @@ fn still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failu
 }
 
 /// Returns the command that resumes after a job.
-fn rest(deed: Operation, args: &PickArgs, after: Option<JobId>, session: &Session) -> String {
+fn rest(deed: Operation<'_>, args: &PickArgs, after: Option<JobId>, session: &Session) -> String {
     let verb = match deed {
-        Operation::Retry(RetryMode { ignores_after, restarts }) => {
+        Operation::Retry(RetryMode { ignores_after, restarts }, _) => {
             let flag = |is_set, flag| if is_set { flag } else { "" };
             ["retry", flag(ignores_after, " --ignore-after"), flag(restarts, " --restart")].concat()
+                + &args.options.flags()
         }
         Operation::Purge => "purge".into(),
     };

@@ -2,6 +2,8 @@
 
 #[cfg(feature = "server")]
 mod blocked_retries;
+#[cfg(feature = "server")]
+mod corrections;
 mod retry_order;
 mod workflows;
 

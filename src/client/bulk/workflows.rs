@@ -12,6 +12,10 @@ use crate::wire::message::{Refusal, Reply, Request};
 /// the maximum number of passes.
 const PASSES_MAX: usize = 16;
 
+/// Maximum number of workflows that are searched for stale results after a retry.
+#[cfg(feature = "server")]
+const SEARCHED_MAX: usize = 32;
+
 impl Client {
     /// Returns the jobs that prerequisites and batches connect to this one, in either direction.
     /// Requires cluster level 8.
@@ -71,6 +75,31 @@ impl Client {
             "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits \
              them"
         ))))
+    }
+
+    /// Returns the completed jobs with stale inputs in the workflows of these retried jobs.
+    /// The retry has succeeded, so a workflow that cannot be read is skipped.
+    #[cfg(feature = "server")]
+    pub(crate) async fn stale_results(&self, retried: &[JobId]) -> Vec<JobId> {
+        let (mut stale, mut seen, mut searched) = (BTreeSet::new(), BTreeSet::new(), 0);
+        for &id in retried {
+            if searched == SEARCHED_MAX {
+                break;
+            }
+            if !seen.insert(id) {
+                continue;
+            }
+            searched += 1;
+            match self.workflow(id).await {
+                Ok(workflow) => {
+                    seen.extend(workflow.unfinished.into_iter().chain(workflow.retryable));
+                    stale.extend(workflow.stale_inputs);
+                }
+                Err(Error::Refused { .. }) => {}
+                Err(_) => break,
+            }
+        }
+        stale.into_iter().collect()
     }
 
     async fn whole_workflow(&self, id: JobId) -> Result<Workflow, Error> {

@@ -24,6 +24,25 @@ pub(crate) struct WorkflowShape {
     omitted_stages: Number,
     /// More than 100,000 jobs are connected, and only the nearest 100,000 are described.
     too_large: bool,
+    #[serde(flatten)]
+    stale: StaleShape,
+}
+
+/// The key that lists jobs with stale inputs.
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(description = "")]
+pub(crate) struct StaleShape {
+    /// The completed jobs whose results may be out of date, because one of their inputs has run
+    /// again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<JobId>")]
+    stale_inputs: Vec<String>,
+}
+
+impl StaleShape {
+    pub(crate) fn new(jobs: &[JobId]) -> Self {
+        Self { stale_inputs: jobs.iter().map(JobId::to_string).collect() }
+    }
 }
 
 /// A number of jobs for each status.
@@ -72,11 +91,13 @@ pub(crate) struct WorkflowChangedShape {
     #[schemars(with = "JobId")]
     id: String,
     changed: Number,
+    #[serde(flatten)]
+    stale: StaleShape,
 }
 
 impl WorkflowChangedShape {
-    pub(crate) fn new(id: JobId, changed: u64) -> Self {
-        Self { id: id.to_string(), changed: Number(changed) }
+    pub(crate) fn new(id: JobId, changed: u64, stale: &[JobId]) -> Self {
+        Self { id: id.to_string(), changed: Number(changed), stale: StaleShape::new(stale) }
     }
 }
 
@@ -111,7 +132,29 @@ impl From<Workflow> for WorkflowShape {
             stages: workflow.stages.into_iter().map(stage).collect(),
             omitted_stages: Number(workflow.omitted_stages),
             too_large: workflow.too_large,
+            stale: StaleShape::new(&workflow.stale_inputs),
         }
+    }
+}
+
+/// Describes completed jobs with stale inputs. Returns `None` if there are none.
+pub(crate) fn format_stale(jobs: &[JobId]) -> Option<String> {
+    /// Maximum number of ids in the text.
+    const NAMED_MAX: usize = 5;
+    let named: Vec<_> = jobs.iter().take(NAMED_MAX).map(JobId::to_string).collect();
+    let more = match jobs.len() - named.len() {
+        0 => String::new(),
+        more => format!(" and {} more", grouped(more as u64)),
+    };
+    match named.as_slice() {
+        [] => None,
+        [id] => Some(format!(
+            "job {id} has a stale result: it had completed before one of its inputs ran again"
+        )),
+        ids => Some(format!(
+            "jobs {}{more} have stale results: they had completed before their inputs ran again",
+            ids.join(", ")
+        )),
     }
 }
 

@@ -50,6 +50,10 @@ pub struct Workflow {
     /// Set if more than 100,000 jobs are connected. The other fields then describe only the nearest
     /// 100,000, and the workflow cannot be retried or cancelled as a whole.
     pub too_large: bool,
+    /// The completed jobs whose results may be out of date, because one of their inputs has run
+    /// again. They are in the order of submission.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    pub stale_inputs: Vec<JobId>,
 }
 
 /// The jobs of a [`Workflow`] that have the same name and depth.

@@ -1,6 +1,7 @@
 //! Jobs as they are submitted, assigned, reported and shown.
 
 pub(crate) mod attempt;
+pub(crate) mod correction;
 pub(crate) mod record;
 
 use std::sync::Arc;

@@ -21,13 +21,15 @@ pub struct JobRecord {
     pub(crate) usage: Option<JobUsage>,
     /// In the order of their first saves.
     pub(crate) checkpoints: Vec<Checkpoint>,
+    /// An input has run again since the job produced its result or checkpoints.
+    pub(crate) stale_inputs: bool,
 }
 
 #[cfg(feature = "server")]
 impl JobRecord {
     /// Creates a record that has only the job's view.
     pub(crate) fn bare(job: JobView) -> Self {
-        Self { job, lease: None, usage: None, checkpoints: Vec::new() }
+        Self { job, lease: None, usage: None, checkpoints: Vec::new(), stale_inputs: false }
     }
 }
 

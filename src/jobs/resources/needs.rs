@@ -62,6 +62,11 @@ impl Needs {
         count_fault(self.iter().count()).or_else(|| self.iter().find_map(fault))
     }
 
+    /// Checks only the names and their number.
+    pub(crate) fn names_fault(&self) -> Option<String> {
+        count_fault(self.iter().count()).or_else(|| self.iter().find_map(|(it, _)| name_fault(it)))
+    }
+
     /// Returns an upper bound on the size in memory or in a frame, in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.iter().count() * 2 * RESOURCE_BYTES

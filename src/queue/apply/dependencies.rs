@@ -165,6 +165,7 @@ impl Machine {
             return;
         }
         self.change(callback, |job| job.with_members(count));
+        self.mark_stale_inputs(callback);
         self.check_batch(callback);
     }
 

@@ -10,6 +10,7 @@ use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
+use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints;
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::results::split_output;
@@ -201,6 +202,10 @@ impl Machine {
             let lease_ms = self.longer_lease_ms(job, 0);
             let size = job.size();
             let releases_key = job.options().unique_until == UniqueUntil::Started;
+            if self.needs_restart(job) {
+                self.end(pair.job, stale_checkpoints(pair.job), events);
+                continue;
+            }
             if self.may_be_premature(job) && self.hold_if_premature(pair.job) {
                 continue;
             }
@@ -218,11 +223,13 @@ impl Machine {
                     if extra.expires_ms.is_some()
                         || extra.progress.is_some()
                         || extra.output.is_some()
+                        || extra.has_stale_inputs
                     {
                         job.with_extra(|extra| {
                             extra.expires_ms = None;
                             extra.progress = None;
                             extra.output = None;
+                            extra.has_stale_inputs = false;
                         });
                     }
                     if deadline_ms.is_some() || releases_key {

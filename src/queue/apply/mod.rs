@@ -4,6 +4,7 @@ mod atomic_submit;
 mod bulk;
 mod change_feed;
 mod checkpoints;
+mod corrections;
 pub(super) mod cron_outcomes;
 mod crons;
 pub mod cycle_search_cost;

@@ -338,6 +338,7 @@ impl Machine {
         }
         let status = (self.level >= Level::CORRECTIONS).then_some(job.status);
         self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });
+        self.mark_dependents_of_purged(&job);
         self.notify_purged(&job);
     }
 

@@ -41,6 +41,7 @@ impl Machine {
         events: &mut Vec<Event>,
     ) {
         if end.status != Status::Failed {
+            let end = self.reject_stale_result(id, end);
             return self.end(id, end, events);
         }
         let Some(job) = self.jobs.get(&id) else { return };
@@ -207,9 +208,10 @@ impl Machine {
     pub(in crate::queue) fn retry(
         &mut self,
         ids: &[JobId],
-        RetryMode { ignores_after, restarts }: RetryMode,
+        mode: RetryMode,
         events: &mut Vec<Event>,
     ) -> Vec<RetryOutcome> {
+        let RetryMode { ignores_after, restarts } = mode;
         let place = |id: JobId| {
             self.jobs
                 .get(&id)
@@ -222,9 +224,7 @@ impl Machine {
         let mut orphans = Vec::new();
         let mut outcomes: Vec<_> = order
             .into_iter()
-            .map(|(_, at, id)| {
-                (at, id, self.retry_one(id, ignores_after, &mut searches_left, &mut orphans))
-            })
+            .map(|(_, at, id)| (at, id, self.retry_one(id, mode, &mut searches_left, &mut orphans)))
             .collect();
         if !orphans.is_empty() {
             // These jobs fail last, so that the dependents that were retried with them fail too.
@@ -232,7 +232,7 @@ impl Machine {
             // That released their unique keys, so the jobs that needed a key get one more try.
             for (_, id, outcome) in &mut outcomes {
                 if matches!(outcome, RetryOutcome::Taken(_)) {
-                    *outcome = self.retry_one(*id, ignores_after, &mut searches_left, &mut orphans);
+                    *outcome = self.retry_one(*id, mode, &mut searches_left, &mut orphans);
                     self.fail_orphans(std::mem::take(&mut orphans), events);
                 }
             }
@@ -249,10 +249,12 @@ impl Machine {
         outcomes.into_iter().map(|(.., outcome)| outcome).collect()
     }
 
-    /// Returns whether a job has a purged prerequisite, and so fails again at once. Such a job is
-    /// retried last, so that the dependents that are retried with it fail too.
+    /// Returns whether a job is retried after the others. A job with a purged prerequisite fails
+    /// again at once, and the dependents that are retried with it must fail too. A callback with
+    /// checkpoints is rejected if its members are retried with it.
     pub(super) fn is_retried_last(&self, job: &Job) -> bool {
         self.level >= Level::RESILIENCE && self.unmet_prerequisites(job).purged.is_some()
+            || self.may_need_restart(job)
     }
 
     /// Fails retried jobs, each of which is paired with its purged prerequisite.
@@ -268,7 +270,7 @@ impl Machine {
     fn retry_one(
         &mut self,
         id: JobId,
-        ignores_after: bool,
+        RetryMode { ignores_after, restarts }: RetryMode,
         searches_left: &mut usize,
         orphans: &mut Vec<(JobId, JobId)>,
     ) -> RetryOutcome {
@@ -281,6 +283,9 @@ impl Machine {
             return RetryOutcome::Retried;
         }
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
+            return RetryOutcome::Refused(job.status);
+        }
+        if !restarts && self.retry_needs_restart(&job, ignores_after) {
             return RetryOutcome::Refused(job.status);
         }
         // The key's user may be a later job of the same ordered group, so waiting could deadlock.

@@ -51,7 +51,7 @@ impl Machine {
 
     /// Iterates over a job's stored prerequisites and their positions. A newer job only reuses the
     /// id of a purged prerequisite.
-    pub(super) fn stored_prerequisites<'a>(
+    pub(in crate::queue) fn stored_prerequisites<'a>(
         &'a self,
         job: &'a Job,
     ) -> impl Iterator<Item = (u64, &'a Job)> {

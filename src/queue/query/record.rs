@@ -15,6 +15,7 @@ impl Machine {
             lease: (job.status == Status::Running).then(lease),
             usage: Some(self.job_usage(job)),
             checkpoints: job.checkpoints(),
+            stale_inputs: self.has_stale_work(job),
         })
     }
 }

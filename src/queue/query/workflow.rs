@@ -24,6 +24,8 @@ pub(crate) struct WorkflowGraph<'a> {
     pub(crate) stages: Vec<Stage<'a>>,
     /// Set if the search stopped at [`WORKFLOW_JOBS_MAX`].
     pub(crate) is_too_large: bool,
+    /// See [`Workflow::stale_inputs`].
+    pub(crate) stale: Vec<&'a Job>,
 }
 
 /// See [`WorkflowStage`].
@@ -47,7 +49,9 @@ impl Machine {
         let readers: Vec<Vec<usize>> =
             jobs.iter().map(|job| self.readers_of(job).filter_map(position).collect()).collect();
         let stages = stages(&jobs, &readers);
-        Some(WorkflowGraph { origin, jobs, stages, is_too_large })
+        let is_stale = |job: &&Job| job.status == Status::Completed && self.has_stale_work(job);
+        let stale = jobs.iter().copied().filter(is_stale).collect();
+        Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale })
     }
 
     /// Searches breadth first, and returns whether it stopped at the limit.
@@ -92,7 +96,7 @@ impl Machine {
     }
 
     /// Iterates over a job's prerequisites, and the members of its batch.
-    fn inputs_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+    pub(crate) fn inputs_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
         let members = job.members().map(|_| self.relations.members_after(job.id, job.sequence));
         let members = members.into_iter().flatten().filter_map(|(_, id)| self.jobs.get(&id));
         self.stored_prerequisites(job).map(|(_, other)| other).chain(members.map(|it| &**it))
@@ -217,6 +221,7 @@ impl WorkflowGraph<'_> {
             retryable: ids(is_retryable),
             unfinished: ids(|job| !job.status.is_final()),
             too_large: self.is_too_large,
+            stale_inputs: self.stale.iter().map(|job| job.id).collect(),
         }
     }
 }

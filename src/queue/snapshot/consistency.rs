@@ -162,7 +162,7 @@ impl Machine {
         }
         for job in self.jobs.values() {
             let mut job = job::Job::clone(job);
-            let asked = job.asked().map(|options| &**options);
+            let asked = job.submitted_options();
             // A body on disk is checked against its hash when it is read.
             let content =
                 job.body.here().map(|body| job::job_content(&job.queue, job.kind, &body, asked));

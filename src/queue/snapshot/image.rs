@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_bytes::Bytes;
 
 use crate::jobs::access::TokenId;
@@ -21,7 +21,7 @@ use crate::jobs::command::Limits;
 use crate::jobs::cron::{LostSlots, NewCron};
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::Serves;
-use crate::jobs::options::{Options, Tags, known_value};
+use crate::jobs::options::{Options, Tags, known, known_value};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
 use crate::jobs::resources::AttemptUsage;
@@ -259,9 +259,21 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     /// From [`Level::ORDERING`] on. The field is omitted if it is unset and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) constraints: Option<Option<Constraints>>,
-    /// From [`Level::RESILIENCE`] on. Must stay last, because an empty list is not serialized.
-    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
-    pub(in crate::queue) usage: Vec<AttemptUsage>,
+    /// From [`Level::RESILIENCE`] on. Omitted if it is empty and no later field is set.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "some_list")]
+    pub(in crate::queue) usage: Option<Vec<AttemptUsage>>,
+    /// From [`Level::PLACEMENT`] on. The field is omitted if it is unset and no later field is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) has_stale_inputs: Option<bool>,
+    /// From [`Level::PLACEMENT`] on. Must stay last, because `None` is not serialized.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "known")]
+    pub(in crate::queue) submitted: Option<Arc<Options>>,
+}
+
+fn some_list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Vec<T>>, D::Error> {
+    list(deserializer).map(Some)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -659,8 +671,12 @@ fn extra_out(extra: &Extra) -> ExtraRecord<'_> {
         exit_code: past.exit_code,
         error: &past.error,
     });
+    let has_stale_inputs =
+        Some(extra.has_stale_inputs).filter(|it| *it || extra.submitted.is_some());
+    let usage =
+        Some(extra.usage.to_vec()).filter(|it| !it.is_empty() || has_stale_inputs.is_some());
     let constraints = extra.constraints.as_deref().copied();
-    let constraints = Some(constraints).filter(|it| it.is_some() || !extra.usage.is_empty());
+    let constraints = Some(constraints).filter(|it| it.is_some() || usage.is_some());
     ExtraRecord {
         options: extra.options.as_deref().cloned(),
         held_ms: extra.held_ms,
@@ -673,7 +689,9 @@ fn extra_out(extra: &Extra) -> ExtraRecord<'_> {
         members: extra.members.as_deref().copied(),
         interrupted: Some(extra.interrupted).filter(|it| *it > 0 || constraints.is_some()),
         constraints,
-        usage: extra.usage.to_vec(),
+        usage,
+        has_stale_inputs,
+        submitted: extra.submitted.clone(),
     }
 }
 

@@ -357,7 +357,7 @@ impl Restore {
         let ending = it.ending.as_ref().map(ending_in).transpose()?;
         let extra = it.extra.as_deref();
         let extra = extra.map(|extra| self.names.extra(machine, extra)).transpose()?;
-        let asked = extra.as_ref().and_then(|extra| extra.options.as_deref());
+        let asked = extra.as_ref().and_then(|extra| extra.submitted_options());
         let body = match kind {
             Kind::Command => Kept::Here(Arc::from(it.body.as_ref())),
             Kind::Payload => Kept::payload_in(it.body, file),

@@ -125,11 +125,16 @@ impl SharedNames for BTreeSet<WorkerId> {
             constraints: it.constraints.flatten().map(Box::new),
             output: None,
             retained_for: None,
-            usage: it.usage.as_slice().into(),
+            usage: it.usage.as_deref().unwrap_or_default().into(),
             checkpoints: None,
+            has_stale_inputs: it.has_stale_inputs.unwrap_or_default(),
+            submitted: it.submitted.clone(),
         };
+        if it.has_stale_inputs.is_some() && machine.level < Level::PLACEMENT {
+            return Err(contradiction("a job's record needs a higher feature level"));
+        }
         let usage_max = if machine.level < Level::RESILIENCE { 0 } else { PAST_MAX + 1 };
-        if it.usage.len() > usage_max {
+        if extra.usage.len() > usage_max {
             return Err(contradiction("a job has too many records of usage"));
         }
         let is_unfit =

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use crate::jobs::access::{By, KeyChange, NewToken, Role, TOKENS_MAX, TokenId};
 use crate::jobs::change::What;
 use crate::jobs::command::{
-    CancelOutcome, CloseOutcome, Command, KeyOutcome, Outcome, RetryOutcome, SubmitOutcome, Untied,
+    CancelOutcome, ChangeError, CloseOutcome, Command, KeyOutcome, Outcome, RetryOutcome,
+    SubmitOutcome, Untied,
 };
 use crate::jobs::dependencies::JobIds;
+use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Options;
 use crate::queue::tests::builders::{command, id, payload, queue, registration, worker};
@@ -170,6 +172,23 @@ fn command_jobs_need_the_commands_right_from_level_8() {
             assert_eq!(outcome == denial, level == Level::RESILIENCE, "{outcome:?}");
         }
     }
+}
+
+#[test]
+fn an_update_needs_the_rights_of_a_submit() {
+    let mut rig = Rig::at(Level::PLACEMENT);
+    add(&mut rig, NewToken { commands: false, ..numbered(1) });
+    let command = NewJob { body: Body::Command(vec!["true".into()]), ..payload(3, "mail.a", b"") };
+    rig.submit_all([payload(1, "mail.a", b"x"), payload(2, "pay", b"x"), command]);
+    let mut update = |number| {
+        let by = By { name: "alice".into(), token: Some(numbered(1).id) };
+        let correction = Box::new(Correction { priority: Some(9), ..Correction::default() });
+        let update = Command::UpdateJobs(vec![id(number)], correction, false);
+        rig.apply(Command::By(by, Box::new(update)))
+    };
+    assert_eq!(update(1), Outcome::JobsChanged(vec![Ok(())]));
+    assert_eq!(update(2), Outcome::JobsChanged(vec![Err(ChangeError::NotFound)]));
+    assert_eq!(update(3), Outcome::CommandDenied(id(3)));
 }
 
 /// The leader cannot check a job that is in its log but not applied, so the state machine does.

@@ -12,7 +12,7 @@ mod job_behaviour;
 mod leases;
 pub mod newcomer;
 pub(super) mod resources;
-mod steps;
+pub(super) mod steps;
 pub(super) mod tokens;
 pub mod watcher;
 pub mod worker;

@@ -10,6 +10,7 @@ use crate::client::error::Error;
 use crate::collections::CollectExt;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation};
 use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Assignment, Body, NewJob};
 use crate::jobs::lease::Lease;
 use crate::jobs::options::Options;
@@ -21,7 +22,7 @@ use crate::wire::message::{Reply, Request};
 
 /// The workflow numbers of the jobs that save checkpoints. The history ignores workflow jobs, so
 /// its model need not know that progress restores a job's attempts.
-const NUMBERS: Range<u8> = 32..40;
+pub(in crate::sim) const NUMBERS: Range<u8> = 32..40;
 
 const STEPS: usize = 12;
 
@@ -39,12 +40,20 @@ pub(super) fn draw(now: u64, rng: &mut Rng) -> Request {
     let number = rng.u8(NUMBERS);
     let ids = vec![workflows::id(now, number)];
     match rng.u32(0..16) {
-        0..5 => Request::SubmitBatch(vec![job(now, number)]),
+        0..5 => {
+            let numbers = prerequisite_of(number).into_iter().chain([number]);
+            Request::SubmitBatch(numbers.map(|number| job(now, number)).collect())
+        }
         5..8 => Request::CancelJobs { ids },
         8..13 => Request::RetryJobs { ids },
         13 | 14 => Request::RestartJobs { ids, ignore_after: rng.bool() },
         _ => Request::PurgeJobs { ids },
     }
+}
+
+/// The jobs in the second half of [`NUMBERS`] run after one of the first half, even if it fails.
+fn prerequisite_of(number: u8) -> Option<u8> {
+    number.checked_sub((NUMBERS.end - NUMBERS.start) / 2).filter(|other| NUMBERS.contains(other))
 }
 
 fn job(now: u64, number: u8) -> NewJob {
@@ -53,6 +62,8 @@ fn job(now: u64, number: u8) -> NewJob {
         ttl_ms: Some(3000),
         retries: u32::from(number % 3),
         backoff_ms: 50,
+        after: JobIds::new(prerequisite_of(number).map(|other| workflows::id(now, other))),
+        after_failed: prerequisite_of(number).map(|_| AfterFailed::Run),
         setup: Setup { lease, ..Setup::default() }.shared(),
         ..Options::default()
     };

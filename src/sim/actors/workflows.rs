@@ -31,7 +31,7 @@ const HANGING: u8 = 9;
 
 const CALLBACK: u8 = 4;
 
-pub(super) fn id(now: u64, number: u8) -> JobId {
+pub(in crate::sim) fn id(now: u64, number: u8) -> JobId {
     JobId::new(Millis(now - now % PERIOD_MS), MARK << 8 | u128::from(number))
 }
 

@@ -17,6 +17,7 @@ pub mod reference;
 pub mod rereads;
 mod resources;
 pub(super) mod revocations;
+mod stale_inputs;
 pub(super) mod worker_conduct;
 pub(super) mod worker_leases;
 

@@ -28,6 +28,7 @@ use crate::sim::checks::inputs::InputWatch;
 use crate::sim::checks::leases::{LeaseCounts, LeaseWatch};
 use crate::sim::checks::ordering::{OrderWatch, PriorState};
 use crate::sim::checks::resources::ResourceWatch;
+use crate::sim::checks::stale_inputs::StaleInputWatch;
 use crate::sim::checks::worker_leases::Observation;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, GroupName, Index, JobId, Level, NodeId, QueueName, Term, WorkerId};
@@ -131,6 +132,7 @@ pub struct Reference {
     leases: LeaseWatch,
     resources: ResourceWatch,
     checkpoints: CheckpointWatch,
+    stale_inputs: StaleInputWatch,
 }
 
 impl Reference {
@@ -242,6 +244,7 @@ impl Reference {
                     let running = running_fences(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.checkpoints.applied(&self.machine, command, &running, &applied)?;
+                    self.stale_inputs.applied(&self.machine, &applied.events)?;
                     bulk.check_starts(&self.machine, &applied.events)?;
                     self.leases.applied(&self.machine, command, &applied.events)?;
                     self.order.applied(&self.machine, command, before)?;
@@ -387,6 +390,7 @@ impl Reference {
         self.resources.jump(machine);
         self.checkpoints.jump(machine);
         self.inputs = InputWatch::default();
+        self.stale_inputs = StaleInputWatch::default();
         self.groups.jump(machine);
         self.fairness = FairnessWatch::default();
         for status in [Status::Pending, Status::Running] {

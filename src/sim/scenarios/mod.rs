@@ -6,6 +6,7 @@
 mod bulk_operations;
 mod crashing_job;
 mod reservation;
+mod retried_inputs;
 
 use fastrand::Rng;
 
@@ -38,10 +39,11 @@ const BUILT_IN_WORKER: u64 = 3;
 
 type Workload = fn(&mut Scenario) -> Result<(), Violation>;
 
-const WORKLOADS: [(&str, Workload); 3] = [
+const WORKLOADS: [(&str, Workload); 4] = [
     ("bulk operations", bulk_operations::run),
     ("a reservation", reservation::run),
     ("a crashing job", crashing_job::run),
+    ("retried inputs", retried_inputs::run),
 ];
 
 /// Runs every scenario. Returns the hash of their events, and what the checks have counted.

@@ -1,5 +1,5 @@
-//! API routes that submit, cancel, retry or purge jobs in bulk. Each job gets one result, in
-//! request order.
+//! API routes that submit, cancel, retry, update or purge jobs in bulk. Each job gets one result,
+//! in request order.
 
 use std::fmt::{self, Formatter};
 use std::marker::PhantomData;
@@ -8,12 +8,17 @@ use schemars::JsonSchema;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::format::job_options::JobOptions;
+use crate::format::fields::{counted, from_str, needs, one_or_many};
+use crate::format::job_options::{JobOptions, Priority};
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
-use crate::format::schema::merge_variants;
+use crate::format::resources::NeedList;
+use crate::format::schema::{Amounts, OneOrMany, merge_variants};
+use crate::format::shapes::correction::{CorrectionOptions, TagOrNothing, TimeLimit};
+use crate::format::shapes::workflow::StaleShape;
 use crate::jobs::bulk::RetryMode;
-use crate::types::JobId;
+use crate::jobs::job::correction::Correction;
+use crate::types::{JobId, Tag};
 use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayloads;
 use crate::web::api::responses::Json;
@@ -175,6 +180,11 @@ enum Changed<'a> {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Results<'a> {
     jobs: Vec<Changed<'a>>,
+    #[serde(flatten)]
+    stale: StaleShape,
+    /// Present if no live worker has the slots or resources that the first changed job now needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 fn changed<T>(
@@ -182,11 +192,19 @@ fn changed<T>(
     results: &[Result<T, Refusal>],
     word: impl Fn(&T) -> &'static str,
 ) -> Json<Results<'static>> {
+    Json::new(&results_of(ids, results, word))
+}
+
+fn results_of<'a, T>(
+    ids: &[JobId],
+    results: &'a [Result<T, Refusal>],
+    word: impl Fn(&T) -> &'static str,
+) -> Results<'a> {
     let each = ids.iter().zip(results).map(|(id, result)| match result {
         Ok(done) => Changed::Done(ChangedShape::new(*id, word(done))),
         Err(refusal) => Changed::Not(FailedShape::new(*id, &refusal.message)),
     });
-    Json::new(&Results { jobs: each.collect() })
+    Results { jobs: each.collect(), stale: StaleShape::default(), warning: None }
 }
 
 pub(super) async fn cancel(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
@@ -196,29 +214,100 @@ pub(super) async fn cancel(call: Call, body: IdsBody) -> Result<Json<Results<'st
     Ok(changed(&ids, &results, |status| status.as_str()))
 }
 
-/// The jobs to retry.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "Retry")]
-pub(super) struct RetryBody {
-    #[serde(deserialize_with = "bounded")]
-    #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
-    ids: Vec<String>,
-    /// Start the jobs regardless of their prerequisites, batch members and start times.
-    #[serde(default)]
-    ignore_after: bool,
-    /// Discard the saved steps and cursors.
-    #[serde(default)]
-    restart: bool,
+/// Declares a body with ids, its own keys, and the keys that correct a job. `#[serde(flatten)]`
+/// would buffer the values of unknown keys, and omit the key from an error.
+macro_rules! correcting_body {
+    ($(#[$attribute:meta])* $name:ident { $($(#[$doc:meta])* $flag:ident,)* }) => {
+        #[derive(Deserialize, JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        $(#[$attribute])*
+        pub(super) struct $name {
+            #[serde(deserialize_with = "bounded")]
+            #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
+            ids: Vec<String>,
+            $($(#[$doc])* #[serde(default)] $flag: bool,)*
+            /// New amounts of resources. The other needs stay, and an amount of 0 removes a need.
+            #[serde(default, alias = "needs", deserialize_with = "needs")]
+            #[schemars(with = "Option<Amounts>")]
+            need: Option<Vec<NeedList>>,
+            /// The new number of slots.
+            #[serde(default, deserialize_with = "counted")]
+            slots: Option<u32>,
+            /// The new time limit for one attempt, such as `2h`, or `none`.
+            #[serde(default, rename = "job-timeout", alias = "job_timeout")]
+            #[serde(deserialize_with = "from_str")]
+            #[schemars(with = "Option<String>")]
+            job_timeout: Option<TimeLimit>,
+            /// The new priority.
+            #[serde(default, deserialize_with = "counted")]
+            priority: Option<Priority>,
+            /// The tags that replace the job's tags. An empty list removes them.
+            #[serde(default, alias = "tags", deserialize_with = "one_or_many")]
+            #[schemars(with = "Option<OneOrMany<Tag>>")]
+            tag: Option<Vec<TagOrNothing>>,
+        }
+
+        impl $name {
+            fn correction(self) -> Result<Correction, Refusal> {
+                let Self { need, slots, job_timeout, priority, tag, .. } = self;
+                let options = CorrectionOptions { need, slots, job_timeout, priority, tags: tag };
+                options.correction().map_err(Refusal::invalid)
+            }
+        }
+    };
+}
+
+correcting_body! {
+    /// The jobs to retry, and any new options for them.
+    #[schemars(rename = "Retry")]
+    RetryBody {
+        /// Start the jobs regardless of their prerequisites, batch members and start times.
+        ignore_after,
+        /// Discard the saved steps and cursors.
+        restart,
+    }
+}
+
+correcting_body! {
+    /// Pending jobs, and at least one new option for them.
+    #[schemars(rename = "Update")]
+    UpdateBody {}
 }
 
 pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
-    let RetryBody { ids, ignore_after, restart } = body;
-    let ids = parse_ids(&ids)?;
-    let mode = RetryMode { ignores_after: ignore_after, restarts: restart };
-    let results = call.client().change_jobs(mode.action(), &ids).await?;
-    Ok(changed(&ids, &results, |()| "pending"))
+    let ids = parse_ids(&body.ids)?;
+    let mode = RetryMode { ignores_after: body.ignore_after, restarts: body.restart };
+    let correction = body.correction()?;
+    let results = call.client().retry_corrected(&ids, &correction, mode).await?;
+    let retried = succeeded(&ids, &results);
+    let stale = StaleShape::new(&call.client().stale_results(&retried).await);
+    let warning = size_warning(&call, &retried, &correction).await;
+    Ok(Json::new(&Results { stale, warning, ..results_of(&ids, &results, |()| "pending") }))
+}
+
+pub(super) async fn update(
+    call: Call,
+    body: UpdateBody,
+) -> Result<Json<Results<'static>>, Refusal> {
+    call.query.end()?;
+    let ids = parse_ids(&body.ids)?;
+    let correction = body.correction()?;
+    if let Some(fault) = correction.fault() {
+        return Err(Refusal::invalid(fault));
+    }
+    let results = call.client().update_jobs(&ids, &correction).await?;
+    let warning = size_warning(&call, &succeeded(&ids, &results), &correction).await;
+    Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "pending") }))
+}
+
+fn succeeded(ids: &[JobId], results: &[Result<(), Refusal>]) -> Vec<JobId> {
+    ids.iter().zip(results).filter(|(_, result)| result.is_ok()).map(|(id, _)| *id).collect()
+}
+
+async fn size_warning(call: &Call, changed: &[JobId], correction: &Correction) -> Option<String> {
+    let first = changed.first().copied().filter(|_| !correction.is_empty())?;
+    call.client().size_warning(first).await
 }
 
 pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {

@@ -68,7 +68,9 @@ pub(super) const ROUTES: &[Route] = routes! {
     POST "jobs:cancel" => batch::cancel, Submit,
         "cancelJobs", "Cancel unfinished jobs.";
     POST "jobs:retry" => batch::retry, Submit,
-        "retryJobs", "Retry failed or cancelled jobs.";
+        "retryJobs", "Retry failed or cancelled jobs, optionally with new options.";
+    POST "jobs:update" => batch::update, Submit,
+        "updateJobs", "Change the needs, slots, timeout, priority or tags of pending jobs.";
     POST "jobs:run-now" => batch::run_now, Submit,
         "runJobsNow", "Skip the delay or backoff of pending jobs, and end holds on their groups.";
     POST "jobs:purge" => batch::purge, Admin,

@@ -27,7 +27,9 @@ pub(super) async fn retry(
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    Ok(Json::new(&WorkflowChangedShape::new(id, call.client().retry_workflow(id).await?)))
+    let count = call.client().retry_workflow(id).await?;
+    let stale = call.client().stale_results(&[id]).await;
+    Ok(Json::new(&WorkflowChangedShape::new(id, count, &stale)))
 }
 
 pub(super) async fn cancel(
@@ -36,5 +38,5 @@ pub(super) async fn cancel(
 ) -> Result<Json<WorkflowChangedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    Ok(Json::new(&WorkflowChangedShape::new(id, call.client().cancel_workflow(id).await?)))
+    Ok(Json::new(&WorkflowChangedShape::new(id, call.client().cancel_workflow(id).await?, &[])))
 }

@@ -9,8 +9,8 @@ use hyper::Method;
 use crate::net::http::messages::Response;
 use crate::web::pages::layout::{self, Frame};
 use crate::web::pages::views::{
-    batch, cluster, cron, cron_form, crons, failed, job, jobs, log, new_job, overview, queue,
-    queues, tasks, workers, workflow,
+    batch, cluster, cron, cron_form, crons, failed, job, job_edit, jobs, log, new_job, overview,
+    queue, queues, tasks, workers, workflow,
 };
 use crate::web::pages::widgets::links::DOTS_PREFIX;
 use crate::web::pages::{BacklogHistory, actions, assets, compression, live};
@@ -51,6 +51,7 @@ async fn page(
         ["jobs", "new"] => new_job::page(call).await,
         ["jobs", id] => job::page(call, parse(id)?).await,
         ["jobs", id, "body"] => job::download_body(call, parse(id)?).await,
+        ["jobs", id, "edit"] => job_edit::page(call, parse(id)?).await,
         ["batches", id] => batch::page(call, parse(id)?).await,
         ["workflows", id] => workflow::page(call, parse(id)?).await,
         ["tasks"] => tasks::page(call).await,

@@ -1,4 +1,4 @@
-//! Sample messages about checkpoints and workflows.
+//! Sample messages about checkpoints, corrections and workflows.
 
 use bytes::Bytes;
 use raftq::types::{Fence, JobId};
@@ -54,12 +54,15 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
     });
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: None };
     let restart = Request::RestartJobs { ids: vec![id], ignore_after: false };
+    let options = private(json!({"priority": 9, "need": {"gpu": 2}}));
+    let update = Request::UpdateJobs { ids: vec![id], options, for_retry: false };
     let workflow = Reply::Workflow(private(Workflow { id, unfinished: [id], rest }));
     vec![
         ("WRITE_CHECKPOINT", 78, Any::Request(write)),
         ("READ_CHECKPOINTS", 79, Any::Request(read)),
         ("CHECKPOINTS", 79, Any::Reply(Reply::Checkpoints(private(listing)))),
         ("RESTART_JOBS", 80, Any::Request(restart)),
+        ("UPDATE_JOBS", 90, Any::Request(update)),
         ("GET_WORKFLOW", 81, Any::Request(Request::GetWorkflow { id })),
         ("WORKFLOW", 81, Any::Reply(workflow)),
     ]

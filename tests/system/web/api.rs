@@ -47,6 +47,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("PATCH", "queues/q".into(), json!({"rate_per_group": "1/1s"})),
         ("GET", "queues/q/groups?limit=5".into(), NONE),
         ("POST", "jobs:run-now".into(), json!({"ids": [failed]})),
+        ("POST", "jobs:update".into(), json!({"ids": [held, job], "priority": 6})),
         ("POST", "batches".into(), json!({"payload": {"a": 1}, "queue": "q"})),
         ("PUT", format!("batches/{batch}"), json!({"payload": "x", "queue": "q", "after": [job]})),
         (

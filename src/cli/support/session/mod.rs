@@ -24,6 +24,7 @@ use crate::jobs::command::Limits;
 use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::AttemptNote;
@@ -289,8 +290,9 @@ impl Session {
         &self,
         ids: &[JobId],
         mode: RetryMode,
+        correction: &Correction,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let changing = self.async_client().change_jobs(mode.action(), ids);
+        let changing = self.async_client().retry_corrected(ids, correction, mode);
         self.each_written(crate::tasks::block_on(changing))
     }
 

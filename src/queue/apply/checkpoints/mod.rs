@@ -1,5 +1,7 @@
 //! Saves, claims and discards checkpoints, from [`crate::types::Level::RESILIENCE`] on.
 
+pub(super) mod stale_inputs;
+
 use crate::jobs::checkpoints::limits::{totals_fault, used_twice};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, other_kind};
@@ -85,12 +87,16 @@ impl Machine {
         let position = former.map_or(count as u64, |former| former.position);
         let record = Record { saved, position, user: (write.fence, write.call) };
         let growth = record.weight().saturating_sub(former.map_or(0, Record::weight));
-        let limit = self.limits.resident_bytes_max;
-        let limit = limit.saturating_add(limit / HEADROOM_PART);
-        if growth > 0 && self.resident_bytes().saturating_add(growth) > limit {
+        if growth > 0 && self.exceeds_headroom(growth) {
             return Err(CheckpointOutcome::Exhausted);
         }
         Ok(record)
+    }
+
+    /// Returns whether this many more bytes would exceed the resident limit and its headroom.
+    pub(super) fn exceeds_headroom(&self, growth: u64) -> bool {
+        let limit = self.limits.resident_bytes_max;
+        self.resident_bytes().saturating_add(growth) > limit.saturating_add(limit / HEADROOM_PART)
     }
 
     pub(super) fn discard_checkpoints(&mut self, id: JobId) {

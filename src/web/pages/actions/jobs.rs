@@ -323,7 +323,10 @@ pub(super) async fn perform(
         Operation::Purge => client.purge(&ids).await?,
     };
     let done = results.iter().filter(|result| result.is_ok()).count();
-    let message = operation.result(done as u64);
+    let mut message = operation.result(done as u64);
+    if done > 0 && matches!(operation, Operation::Retry | Operation::Restart) {
+        message = with_stale_results(call, &ids, message).await;
+    }
     let own_id = back.split(['?', '#']).next().and_then(|page| page.rsplit('/').next());
     let is_own_page = own_id.and_then(|id| id.parse().ok()).is_some_and(|id: JobId| ids == [id]);
     match results.into_iter().find_map(Result::err) {
@@ -336,6 +339,17 @@ pub(super) async fn perform(
             Ok(Outcome::Redirect { message, to: "jobs".into() })
         }
         None => Ok(Outcome::Done(message)),
+    }
+}
+
+/// Adds to the message of a retry how many completed jobs now have stale results.
+pub(super) async fn with_stale_results(call: &Call, retried: &[JobId], message: String) -> String {
+    match call.client().stale_results(retried).await.len() {
+        0 => message,
+        stale => format!(
+            "{message} Stale results: {} had completed before an input ran again.",
+            jobs(stale as u64)
+        ),
     }
 }
 

@@ -7,6 +7,7 @@ mod confirmation;
 mod jobs;
 mod settings;
 mod submit;
+mod update;
 mod workflow;
 
 use hyper::StatusCode;
@@ -15,6 +16,7 @@ use maud::html;
 
 use self::confirmation::Confirmation;
 pub(crate) use self::jobs::Operation;
+pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
 use crate::format::input_limits::abridged;
@@ -55,7 +57,7 @@ enum Outcome {
 pub(crate) fn required_right(action: &str) -> Right {
     match action {
         "submit" | "run-now" | "retry" | "restart" | "cancel" | "close" | RETRY_WORKFLOW
-        | CANCEL_WORKFLOW => Right::Submit,
+        | CANCEL_WORKFLOW | UPDATE | RETRY_CORRECTED => Right::Submit,
         _ => Right::Admin,
     }
 }
@@ -182,6 +184,7 @@ async fn perform(
     }
     match action.as_str() {
         "submit" => submit::job(call, form).await,
+        UPDATE | RETRY_CORRECTED => update::perform(call, form, action == RETRY_CORRECTED).await,
         "add-cron" => submit::cron(call, form, false).await,
         "edit-cron" => submit::cron(call, form, true).await,
         _ => settings::perform(call, form, &action).await,

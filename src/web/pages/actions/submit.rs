@@ -96,7 +96,7 @@ pub(super) async fn cron(call: &Call, form: &mut Query, is_edit: bool) -> Result
     Ok(redirect(call, format!("Cron {name} {result}."), cron_path(&name)).await)
 }
 
-async fn redirect(call: &Call, message: String, to: String) -> Outcome {
+pub(super) async fn redirect(call: &Call, message: String, to: String) -> Outcome {
     let caught_up = replica_queries::queue(&call.ctx, Consistency::Linearizable, |_| ());
     // The change is committed in any case, and the next page updates itself.
     let _caught_up = timeout(CATCH_UP_TIMEOUT, caught_up).await;

@@ -7,6 +7,7 @@ use crate::net::replica_queries;
 use crate::queue::query::workflow::{Stage, status_counts};
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
+use crate::web::pages::actions::jobs::with_stale_results;
 use crate::web::pages::actions::{Confirmation, Operation, Outcome, required};
 use crate::web::pages::widgets::display::{count, jobs};
 use crate::web::query::Query;
@@ -116,6 +117,10 @@ impl WorkflowAction {
             Self::Retry => call.client().retry_workflow(id).await?,
             Self::Cancel => call.client().cancel_workflow(id).await?,
         };
-        Ok(Outcome::Done(self.operation().result(changed)))
+        let message = self.operation().result(changed);
+        Ok(Outcome::Done(match self {
+            Self::Retry => with_stale_results(call, &[id], message).await,
+            Self::Cancel => message,
+        }))
     }
 }

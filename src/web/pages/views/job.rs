@@ -23,7 +23,7 @@ use crate::web::pages::actions::{Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
 use crate::web::pages::search::{State, awaits_retry};
 use crate::web::pages::views::job_output::{self, LiveOutput};
-use crate::web::pages::views::{job_checkpoints, job_relations, wait_reasons};
+use crate::web::pages::views::{job_checkpoints, job_edit, job_relations, wait_reasons};
 use crate::web::pages::widgets::buttons::{button, confirmed, confirmed_primary, primary};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{count, meter, number, sentence, short};
@@ -106,6 +106,7 @@ fn content(
                     (failure_box::of_other(frame, cause, "An earlier job did not complete"))
                 }
                 (failure_box::own(frame, job))
+                @if seen.machine.has_stale_work(job) { (stale_notice(job)) }
                 (cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
                     p #progress .card .progress {
@@ -153,6 +154,9 @@ fn actions(frame: &Frame, job: &Job, is_in_workflow: bool, has_checkpoints: bool
             @if has_checkpoints && Operation::Restart.applies_to(state) {
                 (confirmed(frame, "Restart", Operation::Restart.action(), &[("id", &id)]))
             }
+            @if let Some(title) = job_edit::title(frame, job) {
+                a .button href={ (id) "/edit" } { (title) }
+            }
             @if may_duplicate {
                 a .button href={ "new?like=" (id) } title="Edit and submit a copy" { "Duplicate" }
             }
@@ -177,6 +181,16 @@ fn workflow(frame: &Frame, job: &Job, is_stalled: bool) -> Markup {
                     (confirmed_primary(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
                 }
             }
+        }
+    }
+}
+
+fn stale_notice(job: &Job) -> Markup {
+    html! {
+        p #stale .notice {
+            "An input ran again after this job had started, so "
+            @if job.status == Status::Completed { "its result is stale, and may be out of date." }
+            @else { "its saved steps are stale. It can only be restarted from the beginning." }
         }
     }
 }

@@ -10,6 +10,7 @@ pub(super) mod failed;
 mod health;
 pub(super) mod job;
 mod job_checkpoints;
+pub(super) mod job_edit;
 mod job_output;
 mod job_relations;
 pub(super) mod jobs;

@@ -84,7 +84,7 @@ fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Sele
         (breadcrumb(frame, &format!("jobs/{id}"), &format!("Job {}", short(id)), "Workflow"))
         div .title {
             h1 { (name) }
-            (verdict(counts))
+            (verdict(counts, !graph.stale.is_empty()))
             @if !graph.is_too_large { (actions(frame, id, counts)) }
         }
         @if graph.is_too_large {
@@ -97,6 +97,16 @@ fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Sele
             (failure_box::of_other(frame, job, "First failure"))
             @if job.status == Status::Failed && job.ended_waiting() {
                 p .notice { "This job never ran, and none of its stored inputs is failed now." }
+            }
+        }
+        @if !graph.stale.is_empty() {
+            section #stale {
+                h2 { "Stale results" }
+                p .notice {
+                    (jobs(graph.stale.len() as u64)) " completed before an input ran again. "
+                    "Completed jobs do not run again, so submit new ones if you need the results."
+                }
+                (job_table::table(frame, graph.stale.get(..SHOWN).unwrap_or(&graph.stale)))
             }
         }
         section #stages {
@@ -117,8 +127,9 @@ fn name(graph: &WorkflowGraph<'_>) -> String {
     if first == last { first.into() } else { format!("{first} \u{2192} {last}") }
 }
 
-fn verdict(counts: StatusCounts) -> Markup {
+fn verdict(counts: StatusCounts, is_stale: bool) -> Markup {
     match (counts.pending + counts.running, counts.failed, counts.cancelled) {
+        (0, 0, 0) if is_stale => badge("warn", "Completed, with stale results"),
         (0, 0, 0) => badge("completed", "Completed"),
         (0, 0, _) => badge("cancelled", "Cancelled"),
         (0, ..) => badge("failed", "Failed"),

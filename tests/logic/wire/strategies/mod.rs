@@ -977,6 +977,10 @@ fn level_7_request() -> impl Strategy<Value = Request> {
         )),
         vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
         vec(job_id(), 0..9).prop_map(|ids| Request::RunNow { ids }),
+        (vec(job_id(), 0..9), 0u8..10, any::<bool>()).prop_map(|(ids, priority, for_retry)| {
+            let options = serde_json::from_value(serde_json::json!({"priority": priority}));
+            Request::UpdateJobs { ids, options: options.unwrap(), for_retry }
+        }),
         (vec(queue(), 0..4), 0u32..9)
             .prop_map(|(queues, limit)| Request::ListGroups { queues, limit }),
         (queue(), 1u32..9).prop_map(|(queue, limit)| Request::ChangeGroupRules {

@@ -1,0 +1,60 @@
+//! The `update` subcommand, which changes the options of pending jobs.
+
+use clap::Args;
+
+use crate::cli::jobs::{name_unchanged, show_changed};
+use crate::cli::support::exit::{Effect, Failure, Outcome, narrate};
+use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::output::Out;
+use crate::cli::support::session::{Session, each};
+use crate::format::job_references::Named;
+use crate::format::shapes::correction::CorrectionOptions;
+use crate::jobs::job::correction::Correction;
+use crate::tasks::block_on;
+use crate::types::JobId;
+
+/// Options of `update`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "A job keeps its id, its saved steps and its dependents. For a failed or \
+        cancelled job, pass the same options to raftq dead retry.\n\n\
+        Prints one line per job, in the order given. Exit codes: 1 if a job is not pending, 3 if a \
+        job does not exist, 6 if the outcome is unknown.\n\n\
+        Example:\n  \
+        raftq update ID --priority 9 --need mem=8GiB")]
+pub(in crate::cli) struct UpdateArgs {
+    /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
+    /// output of `raftq list`.
+    #[arg(value_name = "ID", required = true)]
+    ids: Vec<Named>,
+
+    #[command(flatten)]
+    options: CorrectionOptions,
+}
+
+pub(in crate::cli) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcome {
+    let correction = args.options.correction().map_err(Failure::usage)?;
+    if correction.is_empty() {
+        return Err(Failure::usage(
+            "nothing to change: specify --need, --slots, --job-timeout, --priority or --tag",
+        ));
+    }
+    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
+    let results = block_on(session.async_client().update_jobs(&ids, &correction));
+    let results = session
+        .told(results, Effect::Writes)
+        .inspect_err(|failure| name_unchanged(&ids, "updated", failure, session))?;
+    let first = ids.iter().zip(&results).find(|(_, result)| result.is_ok()).map(|(id, _)| *id);
+    let results = results.into_iter().map(|it| each(it, Effect::Writes).map(|()| "pending"));
+    let exit = show_changed(ids.into_iter().zip(results), "not updated", session, out)?;
+    warn_if_too_large(first, &correction, session);
+    Ok(exit)
+}
+
+/// Warns if no live worker is large enough for a corrected job, as a submit does.
+pub(super) fn warn_if_too_large(id: Option<JobId>, correction: &Correction, session: &Session) {
+    if let Some(id) = id.filter(|_| !correction.is_empty())
+        && let Some(why) = block_on(session.async_client().size_warning(id))
+    {
+        narrate(&format!("raftq: job {id}: {why}; the job waits until one does"));
+    }
+}

@@ -1,0 +1,53 @@
+//! A change to the options that decide where, when and for how long an existing job runs.
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::command_setup::Setup;
+use crate::jobs::options::{Options, Tags};
+use crate::jobs::resources::Needs;
+
+/// New values for some of a job's options. The options that are not set here stay as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Correction {
+    pub(crate) priority: Option<u8>,
+    /// 0 removes the timeout.
+    pub(crate) timeout_ms: Option<u64>,
+    /// Replaces all tags.
+    pub(crate) tags: Option<Tags>,
+    pub(crate) slots: Option<u32>,
+    /// Replaces the amounts of these resources. An amount of 0 removes the need.
+    pub(crate) need: Needs,
+}
+
+impl Correction {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns an error message if the correction is invalid for every job.
+    pub(crate) fn fault(&self) -> Option<String> {
+        if self.is_empty() {
+            return Some(
+                "nothing to change: specify need, slots, job-timeout, priority or tag".into(),
+            );
+        }
+        let need = self.need.names_fault().map(|fault| format!("need: {fault}"));
+        need.or_else(|| self.applied_to(Options::NONE).fault())
+    }
+
+    pub(crate) fn applied_to(&self, options: &Options) -> Options {
+        let Self { priority, timeout_ms, tags, slots, need } = self;
+        let mut options = options.clone();
+        options.priority = priority.unwrap_or(options.priority);
+        options.timeout_ms = timeout_ms.map_or(options.timeout_ms, |ms| (ms > 0).then_some(ms));
+        options.tags = tags.clone().unwrap_or(options.tags);
+        if slots.is_some() || !need.is_empty() {
+            let mut setup = options.setup.as_deref().unwrap_or(Setup::NONE).clone();
+            setup.slots = slots.map_or(setup.slots, |slots| (slots != 1).then_some(slots));
+            setup.need = need.iter().fold(setup.need, |all, (name, amount)| all.with(name, amount));
+            options.setup = setup.shared();
+        }
+        options
+    }
+}

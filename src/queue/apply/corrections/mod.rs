@@ -1,0 +1,63 @@
+//! Changes the options of existing jobs, from [`crate::types::Level::PLACEMENT`] on.
+//!
+//! A corrected job keeps the options of its submit, which still identify it.
+
+use std::sync::Arc;
+
+use crate::jobs::command::ChangeError;
+use crate::jobs::job::Status;
+use crate::jobs::job::correction::Correction;
+use crate::jobs::options::Options;
+use crate::queue::machine::Machine;
+use crate::types::JobId;
+
+impl Machine {
+    /// Corrects a pending job, or with `for_retry` a failed or cancelled one.
+    pub(in crate::queue) fn update_job(
+        &mut self,
+        id: JobId,
+        correction: &Correction,
+        for_retry: bool,
+    ) -> Result<(), ChangeError> {
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
+        let job = job.ok_or(ChangeError::NotFound)?;
+        let rule = match (job.status, for_retry) {
+            (Status::Pending, false) | (Status::Failed | Status::Cancelled, true) => None,
+            (_, true) => Some("only failed or cancelled jobs can be retried"),
+            (Status::Failed | Status::Cancelled, false) => {
+                Some("only a pending job can be updated; pass the options to `raftq dead retry`")
+            }
+            (Status::Running | Status::Completed, false) => {
+                Some("only a pending job can be updated")
+            }
+        };
+        if let Some(rule) = rule {
+            let reason = format!("the job is {}: {rule}", job.status.as_str());
+            return Err(ChangeError::Rejected(reason));
+        }
+        let options = correction.applied_to(job.options());
+        if options == *job.options() {
+            return Ok(());
+        }
+        if let Some(fault) = options.fault() {
+            return Err(ChangeError::Rejected(fault));
+        }
+        // The update may be what lets the jobs of a full cluster run, so it may use the headroom.
+        if self.exceeds_headroom(options.memory() as u64) {
+            return Err(ChangeError::Rejected(
+                "the cluster has no room for the new options: retry when jobs have finished, or \
+                 raise the limit with `raftq cluster limits --resident-max SIZE`"
+                    .into(),
+            ));
+        }
+        self.change(id, |job| {
+            job.with_extra(|extra| {
+                let submitted = extra.submitted.take().or(extra.options.take());
+                let submitted: Arc<Options> = submitted.unwrap_or_default();
+                extra.submitted = (*submitted != options).then_some(submitted);
+                extra.options = Options::shared(options);
+            });
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,218 @@
+//! Jobs whose inputs run again after the job has started.
+
+use proptest::prelude::*;
+
+use crate::jobs::bulk::{Action, OperationId, RunStaged, Stage};
+use crate::jobs::checkpoints::{CheckpointWrite, Operation};
+use crate::jobs::command::{Command, Outcome, RetryOutcome};
+use crate::jobs::dependencies::{AfterFailed, JobIds};
+use crate::jobs::job::Status;
+use crate::jobs::options::Options;
+use crate::queue::tests::builders::{command, command_with, id};
+use crate::queue::tests::rig::Rig;
+use crate::types::Level;
+
+const READER: u64 = 1;
+const INPUT: u64 = 2;
+
+/// Returns a rig in which the input has failed, and its dependent or callback is running.
+fn started(level: Level, is_batch: bool, retries: u32) -> Rig {
+    let mut rig = Rig::restoring(level).with_worker(4);
+    let base = Options { retries, backoff_ms: 0, ..Options::default() };
+    if is_batch {
+        let member = Options { batch: Some(id(READER)), ..Options::default() };
+        let callback = Options { hold: true, ..base };
+        rig.submit_all([command_with(READER, callback), command_with(INPUT, member)]);
+        rig.apply(Command::CloseBatch(id(READER)));
+    } else {
+        let (after, after_failed) = (JobIds::new([id(INPUT)]), Some(AfterFailed::Run));
+        let dependent = Options { after, after_failed, ..base };
+        rig.submit_all([command(INPUT), command_with(READER, dependent)]);
+    }
+    rig.run(INPUT, false);
+    rig.assign_one(READER, "w", 1);
+    rig
+}
+
+/// Returns a rig of each kind in which the reader has saved a step.
+fn with_step(level: Level, retries: u32) -> [Rig; 2] {
+    [false, true].map(|is_batch| {
+        let mut rig = started(level, is_batch, retries);
+        save(&mut rig);
+        rig
+    })
+}
+
+fn save(rig: &mut Rig) {
+    let write = CheckpointWrite::new(rig.attempt(READER), Operation::SaveStep, "merge");
+    rig.apply(Command::WriteCheckpoints(vec![write]));
+}
+
+fn repair_input(rig: &mut Rig) {
+    assert_eq!(rig.retry(INPUT), RetryOutcome::Retried);
+    rig.run(INPUT, true);
+}
+
+fn is_marked(rig: &Rig) -> bool {
+    rig.machine.job_record(id(READER)).unwrap().stale_inputs
+}
+
+fn assert_only_a_restart_helps(rig: &mut Rig) {
+    assert_eq!(rig.retry(READER), RetryOutcome::Refused(Status::Failed));
+    let ignoring = rig.apply(Command::RetryJobIgnoringAfter(vec![id(READER)]));
+    assert_eq!(ignoring, Outcome::Retried(vec![RetryOutcome::Refused(Status::Failed)]));
+    assert!(is_marked(rig));
+    rig.apply(Command::RestartJob(vec![id(READER)], false));
+    rig.assign_one(READER, "w", 1);
+    save(rig);
+    rig.finish(READER, true);
+    assert_eq!((rig.status(READER), is_marked(rig)), (Status::Completed, false));
+}
+
+#[test]
+fn steps_resume_while_the_inputs_are_unchanged() {
+    for rig in &mut with_step(Level::PLACEMENT, 0) {
+        rig.finish(READER, false);
+        rig.apply(Command::PurgeJob(vec![id(INPUT)]));
+        assert_eq!(rig.retry(READER), RetryOutcome::Retried);
+        rig.run(READER, true);
+        assert_eq!((rig.status(READER), is_marked(rig)), (Status::Completed, false));
+    }
+}
+
+#[test]
+fn a_retry_is_rejected_even_if_the_input_was_purged() {
+    for is_purged in [false, true] {
+        for rig in &mut with_step(Level::PLACEMENT, 0) {
+            rig.finish(READER, false);
+            repair_input(rig);
+            if is_purged {
+                rig.apply(Command::PurgeJob(vec![id(INPUT)]));
+            }
+            assert_only_a_restart_helps(rig);
+        }
+    }
+}
+
+#[test]
+fn a_retry_together_with_the_input_is_rejected() {
+    let ids = || vec![id(READER), id(INPUT)];
+    for is_bulk in [false, true] {
+        for rig in &mut with_step(Level::PLACEMENT, 0) {
+            rig.finish(READER, false);
+            if is_bulk {
+                let (operation, action) = (OperationId(id(9)), Action::Retry);
+                rig.apply(Command::StageJobs(Stage { operation, action, offset: 0, ids: ids() }));
+                rig.apply(Command::RunStaged(RunStaged { operation, count: 2, from: 0 }));
+                rig.settle();
+            } else {
+                rig.apply(Command::RetryJob(ids()));
+            }
+            assert_eq!(rig.status(READER), Status::Failed);
+            rig.run(INPUT, true);
+            assert_only_a_restart_helps(rig);
+        }
+    }
+}
+
+#[test]
+fn a_pending_job_fails_instead_of_starting() {
+    for rig in &mut with_step(Level::PLACEMENT, 1) {
+        rig.finish(READER, false);
+        repair_input(rig);
+        assert!(!rig.try_assign(READER));
+        assert!(rig.error(READER).contains(&format!("--restart {}", id(READER))));
+        assert_only_a_restart_helps(rig);
+    }
+}
+
+#[test]
+fn a_running_job_fails_instead_of_completing() {
+    for rig in &mut with_step(Level::PLACEMENT, 1) {
+        repair_input(rig);
+        rig.finish(READER, true);
+        assert!(rig.error(READER).contains(&format!("--restart {}", id(READER))));
+        assert_only_a_restart_helps(rig);
+    }
+}
+
+#[test]
+fn without_steps_only_a_first_attempt_completes_and_is_marked() {
+    for is_batch in [false, true] {
+        let rig = &mut started(Level::PLACEMENT, is_batch, 1);
+        let second = &mut rig.clone();
+        repair_input(rig);
+        rig.finish(READER, true);
+        assert_eq!((rig.status(READER), is_marked(rig)), (Status::Completed, true));
+        assert_eq!(rig.machine.workflow(id(INPUT)).unwrap().summary().stale_inputs, [id(READER)]);
+
+        second.finish(READER, false);
+        second.assign_one(READER, "w", 1);
+        repair_input(second);
+        second.finish(READER, true);
+        assert_eq!(second.status(READER), Status::Failed);
+        assert_eq!(second.retry(READER), RetryOutcome::Retried);
+        second.run(READER, true);
+        assert_eq!((second.status(READER), is_marked(second)), (Status::Completed, false));
+    }
+}
+
+#[test]
+fn the_rule_starts_at_its_level_and_covers_older_steps() {
+    for rig in &mut with_step(Level::RESILIENCE, 0) {
+        rig.finish(READER, false);
+        let upgraded = &mut rig.clone();
+        repair_input(rig);
+        assert_eq!(rig.retry(READER), RetryOutcome::Retried);
+        rig.run(READER, true);
+        assert_eq!(rig.status(READER), Status::Completed);
+
+        upgraded.raise(Level::PLACEMENT);
+        repair_input(upgraded);
+        assert_only_a_restart_helps(upgraded);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+
+    #[test]
+    fn no_order_of_events_completes_with_an_old_step(
+        is_batch: bool,
+        events in prop::collection::vec((0u8..12, prop::bool::weighted(0.6)), 0..50),
+    ) {
+        let rig = &mut started(Level::PLACEMENT, is_batch, 1).unchecked();
+        let input = |rig: &Rig| (rig.job(INPUT).fence(), rig.status(INPUT) == Status::Completed);
+        // What the running attempt found, and what the attempt that saved the step found.
+        let (mut found, mut saved) = (input(rig), None);
+        for (event, is_reader) in events {
+            let number = if is_reader { READER } else { INPUT };
+            let is_running = rig.status(number) == Status::Running;
+            match event {
+                0..3 => {
+                    if rig.try_assign(number) && is_reader {
+                        found = input(rig);
+                        prop_assert!(saved.is_none_or(|it| it == found) || !found.1);
+                    }
+                }
+                3 | 4 if is_running && is_reader => {
+                    save(rig);
+                    saved = saved.or(Some(found));
+                }
+                5 | 6 if is_running => rig.finish(number, false),
+                7 if is_running => {
+                    rig.finish(number, true);
+                    let is_checked = is_reader
+                        && rig.status(READER) == Status::Completed
+                        && !rig.job(READER).constraints().ignores_after;
+                    prop_assert!(!is_checked || saved.is_none_or(|it| it == input(rig)));
+                }
+                8 | 9 => drop(rig.apply(Command::RetryJob(vec![id(number)]))),
+                10 => drop(rig.apply(Command::RetryJobIgnoringAfter(vec![id(number)]))),
+                11 => drop(rig.apply(Command::RestartJob(vec![id(number)], false))),
+                _ => {}
+            }
+            saved = saved.filter(|_| rig.job(READER).has_checkpoints());
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Checks that no job completes with checkpoints that it saved while an input had another result.
+
+use std::collections::BTreeMap;
+
+use crate::jobs::command::Event;
+use crate::jobs::job::Status;
+use crate::queue::machine::Machine;
+use crate::sim::checks::bounded::keep_last;
+use crate::sim::violation::Violation;
+use crate::types::{Fence, JobId, Level};
+
+/// Maximum number of jobs that are remembered.
+const REMEMBERED_MAX: usize = 8192;
+
+/// An input as an attempt found it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Seen {
+    id: JobId,
+    sequence: u64,
+    fence: Option<Fence>,
+    is_completed: bool,
+}
+
+/// For each job by sequence number, the inputs that its last attempt without checkpoints found.
+/// All of the job's checkpoints are from that attempt or later ones.
+#[derive(Debug, Default)]
+pub(super) struct StaleInputWatch(BTreeMap<u64, Vec<Seen>>);
+
+impl StaleInputWatch {
+    /// Checks the state after an entry.
+    pub(super) fn applied(&mut self, machine: &Machine, events: &[Event]) -> Result<(), Violation> {
+        if machine.level() < Level::PLACEMENT {
+            return Ok(());
+        }
+        for event in events {
+            match *event {
+                Event::Assigned { job, .. } => self.started(machine, job),
+                Event::Ended { job, status: Status::Completed } => self.completed(machine, job)?,
+                Event::Ended { .. } | Event::Withdrawn { .. } => {}
+            }
+        }
+        keep_last(&mut self.0, REMEMBERED_MAX);
+        Ok(())
+    }
+
+    fn started(&mut self, machine: &Machine, id: JobId) {
+        let Some(job) = machine.job(id).filter(|job| job.has_inputs()) else { return };
+        if job.constraints().ignores_after {
+            // The user has asked for a run with whatever the inputs are.
+            self.0.remove(&job.sequence);
+        } else if !job.has_checkpoints() {
+            let inputs = machine.inputs_of(job).map(|input| seen(machine, input.id));
+            self.0.insert(job.sequence, inputs.flatten().collect());
+        }
+    }
+
+    fn completed(&mut self, machine: &Machine, id: JobId) -> Result<(), Violation> {
+        let Some(job) = machine.job(id) else { return Ok(()) };
+        let inputs = self.0.remove(&job.sequence).filter(|_| job.has_checkpoints());
+        let has_changed = |then: &Seen| {
+            seen(machine, then.id).is_some_and(|now| now.sequence == then.sequence && now != *then)
+        };
+        match inputs.into_iter().flatten().find(has_changed) {
+            Some(input) => Err(format!(
+                "a job completes with steps from old inputs: job {id}, whose input {} ran again",
+                input.id
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+fn seen(machine: &Machine, id: JobId) -> Option<Seen> {
+    let job = machine.job(id)?;
+    let is_completed = job.status == Status::Completed;
+    Some(Seen { id, sequence: job.sequence, fence: job.fence(), is_completed })
+}

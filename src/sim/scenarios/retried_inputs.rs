@@ -1,0 +1,68 @@
+//! Retries the input of a job that has saved steps, while that job is running or cancelled.
+//!
+//! `checks/stale_inputs.rs` checks that the job does not complete with those steps.
+
+use crate::jobs::dependencies::{AfterFailed, JobIds};
+use crate::jobs::job::{NewJob, Status};
+use crate::jobs::options::Options;
+use crate::queue::machine::Machine;
+use crate::sim::actors::guard::Script;
+use crate::sim::actors::{steps, workflows};
+use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue};
+use crate::sim::violation::Violation;
+use crate::types::{JobId, Level};
+use crate::wire::message::Request;
+
+/// The reader outlasts its first step, and a whole run of its input.
+const READER_MS: u64 = 2_000;
+
+const INPUT_MS: u64 = 200;
+
+pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
+    scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
+    let reader = workflows::id(scenario.world.now, steps::NUMBERS.start);
+    let input = submit_pair(scenario, reader)?;
+    scenario.wait_until("a job saves no step", &|machine| {
+        machine.job(reader).is_some_and(|job| job.has_checkpoints())
+    })?;
+    let mut ids = vec![input, reader];
+    if scenario.rng.bool() {
+        scenario.call(Request::CancelJobs { ids: vec![reader] })?;
+    }
+    scenario.rng.shuffle(&mut ids);
+    for part in ids.chunks(scenario.rng.usize(1..=2)) {
+        scenario.call(Request::RetryJobs { ids: part.to_vec() })?;
+    }
+    let is_final = |machine: &Machine, id| machine.status_of(id).is_some_and(Status::is_final);
+    scenario.wait_until("a retried job does not finish", &|machine| {
+        is_final(machine, input) && is_final(machine, reader)
+    })?;
+    scenario.call(Request::RestartJobs { ids: vec![reader], ignore_after: false })?;
+    scenario.wait_until("a restarted job does not complete", &|machine| {
+        machine.status_of(reader) == Some(Status::Completed)
+    })
+}
+
+/// Submits `reader` as a dependent or a callback, and returns its input, which is cancelled.
+fn submit_pair(scenario: &mut Scenario, reader: JobId) -> Result<JobId, Violation> {
+    let submit_reader = |scenario: &mut Scenario, options| {
+        let body = Script { runs_ms: READER_MS, kills_guard: false }.body();
+        let options = Options::shared(options);
+        scenario.call(Request::SubmitJob(NewJob { id: reader, queue: queue("b"), body, options }))
+    };
+    let is_batch = scenario.rng.bool();
+    if is_batch {
+        submit_reader(scenario, Options { hold: true, ..Options::default() })?;
+    }
+    let batch = is_batch.then_some(reader);
+    let options = Options { delay_ms: Some(INPUT_MS), batch, ..Options::default() };
+    let input = scenario.submit_sleep("b", INPUT_MS, options)?;
+    scenario.call(Request::CancelJobs { ids: vec![input] })?;
+    if is_batch {
+        scenario.call(Request::CloseBatch { id: reader })?;
+    } else {
+        let (after, after_failed) = (JobIds::new([input]), Some(AfterFailed::Run));
+        submit_reader(scenario, Options { after, after_failed, ..Options::default() })?;
+    }
+    Ok(input)
+}

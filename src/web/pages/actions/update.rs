@@ -1,0 +1,100 @@
+//! Corrects one job's options, with or without a retry.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use crate::format::resources::NeedList;
+use crate::format::shapes::correction::CorrectionOptions;
+use crate::jobs::bulk::RetryMode;
+use crate::jobs::job::correction::Correction;
+use crate::jobs::options::PRIORITY_DEFAULT;
+use crate::types::JobId;
+use crate::web::pages::actions::submit::redirect;
+use crate::web::pages::actions::{Outcome, required};
+use crate::web::query::Query;
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+pub(crate) const UPDATE: &str = "update";
+pub(crate) const RETRY_CORRECTED: &str = "retry-corrected";
+
+pub(super) async fn perform(
+    call: &Call,
+    form: &mut Query,
+    is_retry: bool,
+) -> Result<Outcome, Refusal> {
+    let id: JobId = required(form.get("id")?, "id")?;
+    let mode = RetryMode { ignores_after: false, restarts: form.text("restart")?.is_some() };
+    let correction = correction(form)?;
+    form.end()?;
+    let (results, message) = match (is_retry, correction.is_empty()) {
+        (true, _) => (call.client().retry_corrected(&[id], &correction, mode).await?, "requeued"),
+        (false, false) => (call.client().update_jobs(&[id], &correction).await?, "updated"),
+        (false, true) => (Vec::new(), "unchanged"),
+    };
+    results.into_iter().collect::<Result<(), Refusal>>()?;
+    Ok(redirect(call, format!("Job {message}."), format!("jobs/{id}")).await)
+}
+
+/// Reads the fields that the user has edited, so that the form undoes no concurrent update. An
+/// emptied field restores the default.
+fn correction(form: &mut Query) -> Result<Correction, Refusal> {
+    let mut edited = |name, old_name| -> Result<Option<(String, String)>, Refusal> {
+        let (new, old) = (form.text(name)?.unwrap_or_default(), form.text(old_name)?);
+        let old = old.unwrap_or_default();
+        Ok((new.trim() != old).then(|| (new.trim().to_owned(), old)))
+    };
+    let mut options = CorrectionOptions::default();
+    if let Some((new, old)) = edited("need", "old-need")? {
+        let list = |text: &str| (!text.is_empty()).then(|| parse("need", text, "")).transpose();
+        let (old, new): (Option<NeedList>, Option<NeedList>) = (list(&old)?, list(&new)?);
+        let removed = old.iter().flat_map(|it| it.0.iter()).map(|(name, _)| (name.to_owned(), 0));
+        options.need = Some([NeedList(removed.collect())].into_iter().chain(new).collect());
+    }
+    if let Some((new, _)) = edited("slots", "old-slots")? {
+        options.slots = Some(parse("slots", &new, "1")?);
+    }
+    if let Some((new, _)) = edited("job-timeout", "old-job-timeout")? {
+        options.job_timeout = Some(parse("job-timeout", &new, "none")?);
+    }
+    if let Some((new, _)) = edited("priority", "old-priority")? {
+        options.priority = Some(parse("priority", &new, &PRIORITY_DEFAULT.to_string())?);
+    }
+    if let Some((new, _)) = edited("tag", "old-tag")? {
+        let tags = new.split([' ', ',']).map(|tag| parse("tag", tag, ""));
+        options.tags = Some(tags.collect::<Result<_, _>>()?);
+    }
+    options.correction().map_err(Refusal::invalid)
+}
+
+fn parse<T: FromStr<Err: Display>>(name: &str, text: &str, default: &str) -> Result<T, Refusal> {
+    let text = if text.is_empty() { default } else { text };
+    text.parse().map_err(|why| Refusal::invalid(format!("{name}: {why}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::options::Tags;
+
+    fn read(form: &str) -> Result<Correction, String> {
+        correction(&mut Query::new(form.as_bytes())).map_err(|refusal| refusal.message)
+    }
+
+    #[test]
+    fn only_edited_fields_change_and_emptied_ones_restore_the_default() {
+        assert!(read("priority=7&old-priority=7&tag=a+b&old-tag=a+b").unwrap().is_empty());
+        let emptied = read("old-priority=7&old-tag=a&old-job-timeout=1m&old-slots=2").unwrap();
+        let defaults = Correction {
+            priority: Some(PRIORITY_DEFAULT),
+            timeout_ms: Some(0),
+            tags: Some(Tags::default()),
+            slots: Some(1),
+            ..Correction::default()
+        };
+        assert_eq!(emptied, defaults);
+        let need = read("old-need=gpu%3D1,db%3D1&need=db%3D2").unwrap().need;
+        assert_eq!(need.iter().collect::<Vec<_>>(), [("db", 2), ("gpu", 0)]);
+        assert!(read("slots=0").unwrap_err().contains("slots"));
+    }
+}

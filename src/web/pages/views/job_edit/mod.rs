@@ -1,0 +1,86 @@
+//! The form that corrects a job's options, and retries the job if it has failed.
+
+use maud::html;
+
+use crate::jobs::access::Right;
+use crate::jobs::duration::format_ms;
+use crate::jobs::job::Status;
+use crate::net::http::messages::Response;
+use crate::queue::job::{Job, Kind};
+use crate::replica::reads::from_image::no_such_job;
+use crate::types::{JobId, Tag};
+use crate::web::pages::actions::{RETRY_CORRECTED, UPDATE};
+use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::widgets::body::job_label;
+use crate::web::pages::widgets::display::short;
+use crate::web::pages::widgets::links::{breadcrumb, job_url};
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
+    draw(call, Tab::Jobs, move |seen, frame| {
+        frame.require(Right::Submit)?;
+        let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
+        let title = title(frame, job).ok_or_else(|| {
+            Refusal::failed_precondition(format!(
+                "job {id} cannot be edited: it must be pending, failed or cancelled, and a \
+                 command needs a token that allows commands"
+            ))
+        })?;
+        Ok(content(frame, job, title, seen.machine.has_stale_work(job)))
+    })
+    .await
+}
+
+/// Returns the form's title, if the viewer can correct this job.
+pub(super) fn title(frame: &Frame, job: &Job) -> Option<&'static str> {
+    let is_allowed =
+        frame.allows(Right::Submit) && (job.kind == Kind::Payload || frame.allows_commands());
+    match job.status {
+        Status::Pending => is_allowed.then_some("Edit"),
+        Status::Failed | Status::Cancelled => is_allowed.then_some("Edit and retry"),
+        Status::Running | Status::Completed => None,
+    }
+}
+
+fn content(frame: &Frame, job: &Job, title: &'static str, is_stale: bool) -> Content {
+    let (options, size, is_pending) = (job.options(), job.size(), job.status == Status::Pending);
+    let tags: Vec<&str> = options.tags.as_slice().iter().map(Tag::as_str).collect();
+    let fields = [
+        ("need", "Needs (such as gpu=1,mem=8GiB)", size.needs.to_string(), "none"),
+        ("slots", "Slots", size.slots().to_string(), "1"),
+        ("job-timeout", "Timeout", options.timeout_ms.map(format_ms).unwrap_or_default(), "none"),
+        ("priority", "Priority (0 to 9)", options.priority.to_string(), "5"),
+        ("tag", "Tags (separated by spaces)", tags.join(" "), "none"),
+    ];
+    let body = html! {
+        (breadcrumb(frame, &format!("jobs/{}", job.id), &format!("Job {}", short(job.id)), title))
+        div .title { h1 { (title) } }
+        form .card .fields .narrow method="post" action={ (frame.up) "do" } {
+            input type="hidden" name="do" value=(if is_pending { UPDATE } else { RETRY_CORRECTED });
+            input type="hidden" name="id" value=(job.id);
+            p .wide .line { (job_label(job)) }
+            p .wide .dim { "The job keeps its id, its saved steps and its dependents." }
+            @for (name, label, value, placeholder) in &fields {
+                label { (label) input name=(name) value=(value) placeholder=(placeholder); }
+                input type="hidden" name={ "old-" (name) } value=(value);
+            }
+            @if !is_pending && job.has_checkpoints() {
+                fieldset .choices {
+                    legend { "Saved steps" }
+                    label {
+                        input type="checkbox" name="restart";
+                        "Restart: delete the saved steps and cursors"
+                        @if is_stale { " (required, because an input ran again)" }
+                    }
+                }
+            }
+            p .form-error .wide role="alert" {}
+            div .wide .actions {
+                button .primary { @if is_pending { "Save" } @else { "Save and retry" } }
+                a .button href=(job_url(frame, job.id)) { "Back" }
+            }
+        }
+    };
+    Content::fixed(title, body)
+}
