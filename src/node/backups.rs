@@ -21,7 +21,7 @@ use crate::format::values;
 use crate::net::shared::Ctx;
 use crate::storage::backup::file::{BackupFile, PARTIAL};
 use crate::storage::disk::{Directory, Disk};
-use crate::storage::threads::in_background;
+use crate::storage::threads::lower_priority;
 use crate::tasks::block_on;
 use crate::types::{Index, Millis};
 use crate::web::api::backup::Backup;
@@ -92,8 +92,11 @@ impl Timetable {
             then: self.backup_then.clone(),
         };
         ctx.metrics().backup_period.set(saver.every.as_secs());
-        let run = move || in_background("backups", move || saver.run());
-        thread::Builder::new().name("timetable".into()).spawn(run).map(drop).map_err(failed)
+        let run = move || {
+            lower_priority();
+            saver.run();
+        };
+        thread::Builder::new().name("backups".into()).spawn(run).map(drop).map_err(failed)
     }
 }
 

@@ -49,8 +49,8 @@ use crate::storage::error::{OpenError, advice_without_majority};
 use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
-use crate::storage::threads::{Event, Opened, Storage, open};
-use crate::tasks::block_on;
+use crate::storage::threads::{BACKGROUND, Event, Opened, Storage, open};
+use crate::tasks::{self, block_on};
 use crate::transport::dns::Names;
 use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
@@ -70,6 +70,10 @@ const NOTICES_MAX: usize = 4096;
 /// Maximum queued storage events. Apart from reads, at most three tasks are pending: a batch, a
 /// snapshot and a release.
 const STORAGE_EVENTS_MAX: usize = 1024;
+
+/// The threads that a node reserves for reads and files, and for backups and snapshots.
+const BLOCKING_THREADS: usize = 4;
+const BACKGROUND_THREADS: usize = 2;
 
 /// How long a stopping node waits for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -118,6 +122,12 @@ fn start_executor() {
             .with_min_threads((cores / 2).max(1))
             .with_thread_name_fn(|| "sockets".to_owned()),
     );
+}
+
+/// A running node must not depend on new threads, because its commands can exhaust the task limit.
+fn reserve_threads() -> std::io::Result<()> {
+    tasks::reserve_threads(BLOCKING_THREADS)?;
+    BACKGROUND.reserve(BACKGROUND_THREADS)
 }
 
 /// A smaller cluster has no majority without the healing node.
@@ -267,6 +277,7 @@ impl Node {
     ) -> Result<Self, Stop> {
         // Register signals first, so that none is missed while the data loads.
         let signals = signals()?;
+        reserve_threads().map_err(|error| error.to_string())?;
         let tls = certificates::load(&mut config)?;
         let connector = tls.as_ref().map(|tls| tls.connector().clone());
         let (lookout, raft_config) = fit_memory(&mut config);
@@ -411,17 +422,14 @@ impl Node {
         let worker = self.worker.take();
         let (repairs, is_retired) =
             (Arc::clone(&self.repairs), self.is_retired.load(Ordering::Relaxed));
-        let stopper = std::thread::Builder::new().name("stop".into()).spawn(move || {
+        tasks::spawn(async move {
             if let Some(worker) = worker {
-                let report = block_on(worker.stop());
+                let report = worker.stop().await;
                 log::info!("the built-in worker stopped after {} jobs", report.finished);
             }
-            let _is_aborted = done.send(is_retired || repairs.finish()).is_err();
+            let is_intact = is_retired || tasks::URGENT.run(move || repairs.finish()).await;
+            let _is_aborted = done.send(is_intact).is_err();
         });
-        if let Err(error) = stopper {
-            log::error!("cannot start a thread: {error}");
-            return 1;
-        }
         let is_intact = crossbeam_channel::select! {
             recv(stopped) -> is_intact => is_intact == Ok(true),
             recv(self.ended) -> result => return fatal_exit_code(result.ok()),

@@ -33,7 +33,7 @@ use crate::storage::damage::{Damage, DataFile};
 use crate::storage::log::scrub::{LogScrubber, evict_data_files};
 use crate::storage::log::segment_name;
 use crate::storage::snapshot::integrity::FetchedPayloads;
-use crate::storage::threads::{Storage, in_background};
+use crate::storage::threads::{Storage, lower_priority};
 use crate::tasks::{self, block_on};
 use crate::types::{JobId, NodeId};
 use crate::wire::message::Request;
@@ -113,7 +113,10 @@ impl Repairs {
             log: storage.log_scrubber(),
             fetched: None,
         };
-        spawn("scrub", move || in_background("repair", move || repairer.run()))?;
+        spawn("repair", move || {
+            lower_priority();
+            repairer.run();
+        })?;
         tasks::spawn(report_damage(Arc::clone(ctx), found));
         Ok(repairs)
     }

@@ -15,7 +15,8 @@ use crate::raft::message::SnapshotMeta;
 use crate::storage::disk::Disk;
 use crate::storage::error::{advice, is_unreadable};
 use crate::storage::snapshot::{SnapshotError, SnapshotFile as DiskFile, Snapshots};
-use crate::storage::threads::in_background;
+use crate::storage::threads::BACKGROUND;
+use crate::tasks::block_on;
 use crate::types::Index;
 
 /// Bytes loaded between two memory checks.
@@ -72,8 +73,7 @@ impl SnapshotFiles for Files {
     fn finish(&self, id: [u8; 16]) -> Result<(SnapshotMeta, Box<Machine>), String> {
         let snapshots = self.snapshots.clone();
         // Decoding millions of jobs takes seconds of CPU time, which other threads need.
-        in_background("restore", move || receive(&snapshots, id))
-            .map_err(|error| error.to_string())?
+        block_on(BACKGROUND.run(move || receive(&snapshots, id)))
     }
 
     fn verify(&self, id: [u8; 16]) -> Result<(), String> {

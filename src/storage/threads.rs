@@ -25,6 +25,7 @@ use crate::storage::log::scrub::LogScrubber;
 use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_in};
 use crate::storage::recover::{Recovery, open_log, resume};
 use crate::storage::snapshot::{SnapshotError, Snapshots, Source};
+use crate::tasks::Pool;
 use crate::types::{DirId, Index, NodeId, Term};
 
 /// The log thread's queue holds one batch and a few release requests. If the queue is full, the
@@ -790,11 +791,20 @@ fn read_thread<F: DiskFile>(
 const BACKGROUND_NICENESS: i32 = 10;
 
 /// Lowers the priority of this thread only. Linux keeps a niceness for each thread.
-fn lower_priority() {
+pub(crate) fn lower_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, BACKGROUND_NICENESS) {
         log::debug!("cannot lower a background thread's priority: {error}");
     }
 }
+
+/// Low-priority threads, for the backups and snapshot installations of a running node.
+pub(crate) static BACKGROUND: Pool = Pool::starting_with("background", |name, serve| {
+    let run = move || {
+        lower_priority();
+        serve();
+    };
+    std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
+});
 
 /// Runs `work` on a new low-priority thread, and waits for it. Fails if the thread cannot be
 /// started, or panics.

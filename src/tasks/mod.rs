@@ -1,17 +1,35 @@
-//! Runs futures and blocking work on async-std.
+//! Runs futures on async-std, and blocking work on thread pools.
 //!
 //! async-std compiles its whole task machinery again for each type of future or closure. These
 //! functions pass it trait objects instead, which costs one or two allocations per task.
 
-use std::any::Any;
-use std::marker::PhantomData;
+mod pool;
+
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
 
 pub(crate) use async_std::task::sleep;
 use async_std::task::{self, JoinHandle};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+pub(crate) use pool::{BlockingTask, Pool};
+
+/// Runs reads of the queue, file operations and blocking handlers.
+static BLOCKING: Pool = Pool::new("blocking");
+
+/// Runs DNS lookups, which can block for seconds.
+pub(crate) static LOOKUPS: Pool = Pool::new("lookups");
+
+/// Kills commands and stops a node, which must not wait for other work.
+#[cfg(feature = "server")]
+pub(crate) static URGENT: Pool = Pool::new("urgent");
+
+/// Starts the threads with which a node or a worker can do all its blocking work.
+#[cfg(feature = "server")]
+pub(crate) fn reserve_threads(blocking: usize) -> std::io::Result<()> {
+    BLOCKING.reserve(blocking)?;
+    LOOKUPS.reserve(1)?;
+    URGENT.reserve(1)
+}
 
 /// Runs a future in the background. Dropping the handle does not cancel it.
 pub(crate) fn spawn<T: Send + 'static>(
@@ -25,12 +43,11 @@ pub(crate) fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> J
     task::spawn(future)
 }
 
-/// Starts `work` immediately on a thread that may block.
+/// Starts `work` on a thread that may block.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BlockingTask<T> {
-    let work: Box<dyn FnOnce() -> AnyValue + Send> = Box::new(move || Box::new(work()));
-    BlockingTask { handle: task::spawn_blocking(work), output: PhantomData }
+    BLOCKING.run(work)
 }
 
 /// Runs a future on the calling thread.
@@ -43,26 +60,9 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     output.expect("the future has completed")
 }
 
-type AnyValue = Box<dyn Any + Send>;
-
-/// A handle to the work of [`spawn_blocking`]. Dropping it does not cancel the work. If the work
-/// panics, so does the task that awaits the handle.
-#[derive(Debug)]
-pub(crate) struct BlockingTask<T> {
-    handle: JoinHandle<AnyValue>,
-    output: PhantomData<fn() -> T>,
-}
-
-impl<T: 'static> Future for BlockingTask<T> {
-    type Output = T;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        self.handle.poll_unpin(cx).map(|value| *value.downcast().expect("the work returns a `T`"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::any::Any;
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::mpsc;
     use std::time::Duration;
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn blocking_work_returns_its_value() {
         assert_eq!(block_on(spawn_blocking(|| vec!["a", "b"])), ["a", "b"]);
-        let boxed = block_on(spawn_blocking(|| -> AnyValue { Box::new(7_u8) }));
+        let boxed = block_on(spawn_blocking(|| -> Box<dyn Any + Send> { Box::new(7_u8) }));
         assert_eq!(boxed.downcast_ref(), Some(&7_u8));
     }
 

@@ -142,7 +142,7 @@ impl Names {
         known.under_way = Some(answer.clone());
         drop(all);
         let (names, name) = (self.clone(), name.to_owned());
-        tasks::spawn_blocking(move || {
+        tasks::LOOKUPS.run(move || {
             let found = (names.0.look_up)(&name);
             let _nobody_waits = done.send(names.learn(&name, found)).is_err();
         });

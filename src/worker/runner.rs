@@ -46,6 +46,9 @@ const INBOX_MAX: usize = 256;
 /// host is suspended.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
+/// The threads that a worker reserves for its files.
+const BLOCKING_THREADS: usize = 2;
+
 #[derive(Clone, Debug)]
 pub struct Config {
     pub worker: WorkerId,
@@ -171,6 +174,7 @@ impl Runner {
         if config.slots == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "slots must be at least 1"));
         }
+        tasks::reserve_threads(BLOCKING_THREADS)?;
         kernel_fault().inspect(|fault| log::warn!("{fault}"));
         if config.adopts {
             set_child_subreaper(Some(getpid()))?;
@@ -437,9 +441,9 @@ impl Driver {
             Action::Prolong(prolong) => self.link.iter().for_each(|link| link.prolong(prolong)),
             Action::KillCommands(commands) => {
                 if let Some(kill) = self.link.as_ref().map(|link| link.killer(commands)) {
-                    self.deliver_when_ready(tasks::spawn_blocking(move || {
-                        Message::Input(Input::CommandsKilled(kill()))
-                    }));
+                    self.deliver_when_ready(
+                        tasks::URGENT.run(move || Message::Input(Input::CommandsKilled(kill()))),
+                    );
                 }
             }
             Action::KillGuard => self.link.iter().for_each(Link::kill),

@@ -247,6 +247,18 @@ fn only_the_tasks_module_spawns_on_async_std() {
 }
 
 #[test]
+fn blocking_pool_of_async_std_is_not_used() {
+    let words = [
+        "task::spawn_blocking",
+        "async_std::fs",
+        "async_std::path",
+        "async_std::io::std",
+        "async_std::net::ToSocketAddrs",
+    ];
+    assert_none(uses_of(&words, |_| true), "it spins if no thread can start: use `crate::tasks`");
+}
+
+#[test]
 fn threads_of_a_node_do_not_yield_the_core() {
     let uses = uses_of(&["thread::yield_now", "sched_yield"], |it| {
         ["node", "storage"].contains(&&*it.module)

@@ -19,8 +19,8 @@ use crate::net::replica_queries;
 use crate::net::shared::{Ctx, Shared};
 use crate::queue::machine::Machine;
 use crate::storage::backup::{self, Head};
-use crate::storage::threads::in_background;
-use crate::tasks::{block_on, spawn_blocking};
+use crate::storage::threads::BACKGROUND;
+use crate::tasks::block_on;
 use crate::types::Index;
 use crate::web::api::responses::BackupFile;
 use crate::web::reads;
@@ -97,9 +97,8 @@ pub(super) async fn get(mut call: Call) -> Result<BackupFile, Refusal> {
     let index = backup.head.index;
     log::info!("{} is saving a backup at entry {index}", call.pass.name);
     let (chunks, body) = bounded(CHUNKS_MAX);
-    spawn_blocking(move || {
-        let mut sink = Chunks(chunks.clone());
-        let written = in_background("backup", move || backup.write(&mut sink)).flatten();
+    BACKGROUND.run(move || {
+        let written = backup.write(&mut Chunks(chunks.clone()));
         drop(place);
         if let Err(error) = written {
             log::warn!("the backup at entry {index} was interrupted: {error}");
