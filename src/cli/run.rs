@@ -16,6 +16,7 @@ use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::{CommandLine, GROUPS, MainCommand, backup, dispatch, help};
 use crate::jobs::terminal::printable;
+use crate::node::journal;
 use crate::worker::guard::reset_inherited_signals;
 
 /// Runs the program with these arguments (the first is its own name).
@@ -155,9 +156,17 @@ fn report_parse_error(error: &clap::Error) -> Exit {
 
 /// Sends the log to stderr, at `level` unless `RUST_LOG` says otherwise.
 fn start_logging(level: &str) {
-    let logger = env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
-        .format_timestamp_millis()
-        .build();
+    let mut builder =
+        env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level));
+    builder.format_timestamp_millis();
+    if journal::is_stderr() {
+        builder.format(|out, record| {
+            let (time, level, target) = (out.timestamp_millis(), record.level(), record.target());
+            let line = format!("[{time} {level:<5} {target}] {}", record.args());
+            writeln!(out, "{}", journal::with_priority(level, line))
+        });
+    }
+    let logger = builder.build();
     let level = logger.filter();
     match log::set_boxed_logger(Box::new(PrintableLog(logger))) {
         Ok(()) => log::set_max_level(level),

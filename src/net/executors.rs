@@ -56,6 +56,15 @@ pub(super) fn start() -> io::Result<()> {
     HANDSHAKES.queue().and(HTTP.queue()).map(drop)
 }
 
+/// Completes once both executors have run a task. It never completes if one has stopped.
+pub(crate) async fn probe() {
+    for executor in [&HANDSHAKES, &HTTP] {
+        if executor.run(async {}.boxed()).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 fn start_threads(name: &str, count: usize) -> io::Result<Queue> {
     let (queue, waiting) = channel::bounded(WAITING_MAX);
     for _ in 0..count {

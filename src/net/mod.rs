@@ -10,7 +10,7 @@
 pub mod auth;
 pub mod bulk;
 pub mod connection;
-mod executors;
+pub(crate) mod executors;
 mod first_byte;
 pub mod frame_memory;
 pub(crate) mod full_output;

@@ -8,13 +8,14 @@ use std::time::Duration;
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use async_std::channel;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use futures::FutureExt;
 use rustix::process::geteuid;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use signal_hook::consts::{SIGHUP, SIGTERM};
 
 use crate::clock;
 use crate::net::auth::job_token::JobTokens;
 use crate::net::auth::{Auth, Trust};
+use crate::net::executors;
 use crate::net::full_output;
 use crate::net::http::health;
 use crate::net::inbox::{ReplyTo, lanes};
@@ -49,8 +50,9 @@ use crate::storage::error::{OpenError, advice_without_majority};
 use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
+use crate::storage::permissions::write_advice;
 use crate::storage::threads::{BACKGROUND, Event, Opened, Storage, open};
-use crate::tasks::{self, block_on};
+use crate::tasks::{self, Probe, block_on};
 use crate::transport::dns::Names;
 use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
@@ -60,8 +62,9 @@ use crate::worker::live_output::Live;
 use crate::worker::orphans::end_survivors;
 use crate::worker::output_files::Janitor;
 use crate::worker::runner::{self, Jobs, Runner};
-use crate::worker::stop_signals::debounced;
+use crate::worker::stop_signals;
 use crate::worker::user::User;
+use crate::worker::working_directory;
 
 /// Maximum queued notices for the built-in worker. If the queue overflows, all of the worker's
 /// assignments are resent.
@@ -77,6 +80,9 @@ const BACKGROUND_THREADS: usize = 2;
 
 /// How long a stopping node waits for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a probe checks whether the Raft thread has run.
+const PROBE_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long sessions may take to send their last responses.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -160,6 +166,11 @@ fn open_disk(config: &Config, options: &Options, events: Sender<Event>) -> Resul
 }
 
 fn explain(error: &OpenError, data: &Path, nodes: usize) -> String {
+    if let OpenError::Io { error: cause, .. } = error
+        && let Some(advice) = write_advice(cause, data)
+    {
+        return format!("{error}. {advice}");
+    }
     match error.advice(data) {
         Some(_) if error.can_heal() && nodes < HEALING_NODES_MIN => format!(
             "{error}. A node in a cluster of {nodes} cannot be healed, because the remaining \
@@ -369,7 +380,7 @@ impl Node {
 
     /// Waits for a reason to stop, and then shuts down.
     fn run(mut self, notifier: &Notifier) -> i32 {
-        notifier.ready(&self.shared.metrics, || health(&self.shared).is_ok());
+        notifier.ready(probe(Arc::clone(&self.shared.metrics)), || health(&self.shared).is_ok());
         let mut certificates = certificates::Monitor::new(&self.shared);
         let polls = certificates.ticks();
         let (verdicts, mut retired) = (self.net.verdicts(), None);
@@ -487,6 +498,22 @@ impl Node {
     }
 }
 
+/// Returns a probe of the Raft thread, the timers and the network threads. The Raft thread runs even
+/// if there is no leader or the disk hangs, so neither triggers the watchdog.
+fn probe(metrics: Arc<Metrics>) -> Probe {
+    Box::new(move || {
+        let (metrics, turns) = (Arc::clone(&metrics), metrics.turns.count());
+        async move {
+            tasks::sleep(PROBE_PAUSE).await;
+            while metrics.turns.count() == turns {
+                tasks::sleep(PROBE_PAUSE).await;
+            }
+            executors::probe().await;
+        }
+        .boxed()
+    })
+}
+
 /// Logs a fatal error or an unexpected exit of the Raft thread, and returns the exit code.
 fn fatal_exit_code(result: Option<Result<(), Stop>>) -> i32 {
     let why = match result {
@@ -526,6 +553,7 @@ fn start_worker(
         end_survivors(&config.data);
         return Ok(None);
     }
+    working_directory::check(&config.commands, other_user(config));
     let worker = WorkerId::built_in(config.id);
     let guard = std::env::current_exe().map_err(|error| format!("cannot find raftq: {error}"))?;
     let mut guard_args = vec!["guard".into(), "--addrs".into(), addrs.join(",")];
@@ -625,15 +653,11 @@ struct ReceivedSignals {
 }
 
 fn signals() -> Result<ReceivedSignals, String> {
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
-        .map_err(|error| format!("cannot listen for signals: {error}"))?;
     let ((stop, stops), (reload, reloads)) = (bounded(4), bounded(1));
-    spawn("signals", move || {
-        for number in debounced(&mut signals) {
-            let sender = if number == SIGHUP { &reload } else { &stop };
-            if sender.try_send(number).is_err() {
-                log::debug!("dropped a signal: the channel is full");
-            }
+    stop_signals::listen(move |number| {
+        let sender = if number == SIGHUP { &reload } else { &stop };
+        if sender.try_send(number).is_err() {
+            log::debug!("dropped a signal: the channel is full");
         }
     })?;
     Ok(ReceivedSignals { stops, reloads })

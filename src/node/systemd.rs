@@ -5,10 +5,14 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::net::metrics::Metrics;
+use async_std::task::JoinHandle;
+use futures::FutureExt;
+
+use crate::tasks::{self, Probe};
 
 /// Maximum time between two notifications.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -29,48 +33,56 @@ const HEALTH_CHECKS_MAX: u32 = 400;
 /// Extends the start timeout by a minute, because loading a large queue can exceed any fixed limit.
 const LOADING: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
-/// Extends the stop timeout, because killing a node during a repair may lose its only copy.
-const REPAIRING: &str = "EXTEND_TIMEOUT_USEC=360000000";
+/// Extends the stop timeout, because SIGKILL would strand jobs or interrupt a repair. The message is
+/// repeated while the process is working.
+const STOPPING: &str = "EXTEND_TIMEOUT_USEC=360000000";
 
 /// The connection to the service manager. Does nothing if there is none.
-#[derive(Debug)]
-pub(super) struct Notifier(Option<Arc<Link>>);
+pub(crate) struct Notifier(Option<Arc<Link>>);
 
-#[derive(Debug)]
 struct Link {
     socket: UnixDatagram,
     manager: SocketAddr,
-    /// Set once the node is ready.
-    metrics: OnceLock<Arc<Metrics>>,
+    /// Set once the process is ready.
+    probe: OnceLock<Probe>,
+    is_stopping: AtomicBool,
 }
 
 impl Notifier {
     /// Starts notifying if `NOTIFY_SOCKET` is set. An unreachable manager is not fatal.
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let name = manager_name();
         let log_error =
             |error| log::warn!("cannot notify the service manager: NOTIFY_SOCKET: {error}");
         Self(name.and_then(|name| Link::open(&name).map_err(log_error).ok()))
     }
 
-    /// Reports that the data is loaded, the port is open and a health check passes. This function
-    /// must not wait for a leader, because starting nodes one at a time would then deadlock.
-    pub(super) fn ready(&self, metrics: &Arc<Metrics>, mut is_healthy: impl FnMut() -> bool) {
+    /// Returns whether a manager is listening, which then waits for as long as a shutdown takes.
+    pub(crate) fn can_extend_stop(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Reports that the process has started and a health check passes. This function must not wait
+    /// for a leader, because starting nodes one at a time would then deadlock. From now on, the
+    /// watchdog is fed whenever `probe` completes.
+    pub(crate) fn ready(&self, probe: Probe, mut is_healthy: impl FnMut() -> bool) {
         let Some(link) = &self.0 else { return };
         for _ in (0..HEALTH_CHECKS_MAX).take_while(|_| !is_healthy()) {
             std::thread::sleep(HEALTH_PAUSE);
         }
-        link.metrics.get_or_init(|| Arc::clone(metrics));
+        link.probe.get_or_init(|| probe);
         link.notify("READY=1\nSTATUS=running");
     }
 
-    pub(super) fn stopping(&self) {
-        self.0.iter().for_each(|link| link.notify("STOPPING=1\nSTATUS=stopping"));
-        self.0.iter().for_each(|link| link.notify(REPAIRING));
+    pub(crate) fn stopping(&self) {
+        let Some(link) = &self.0 else { return };
+        link.notify("STOPPING=1\nSTATUS=stopping");
+        link.notify(STOPPING);
+        link.is_stopping.store(true, Ordering::Relaxed);
     }
 
     /// Shows why the start failed in `systemctl status`, even if restarts flood the journal.
-    pub(super) fn failed(&self, why: &str) {
+    pub(crate) fn failed(&self, why: &str) {
         self.0.iter().for_each(|link| link.notify(&format!("STATUS={}", why.replace('\n', " "))));
     }
 }
@@ -100,7 +112,7 @@ impl Link {
         };
         let socket = UnixDatagram::unbound()?;
         socket.set_write_timeout(Some(SEND_TIME_MAX))?;
-        Ok(Self { socket, manager, metrics: OnceLock::new() })
+        Ok(Self { socket, manager, probe: OnceLock::new(), is_stopping: AtomicBool::new(false) })
     }
 
     /// Sends the first message, and starts the notification thread.
@@ -115,24 +127,37 @@ impl Link {
     fn report(&self) {
         let interval = watchdog_interval();
         let pause = interval.map_or(PAUSE_MAX, |it| PAUSE_MAX.min(it / REPORTS_PER_INTERVAL));
-        let mut turns_seen = 0;
+        let mut probing = None;
         loop {
             std::thread::sleep(pause);
-            match self.metrics.get() {
+            match self.probe.get() {
                 None => self.notify(LOADING),
-                Some(_) if interval.is_none() => return,
-                Some(metrics) => self.feed_watchdog(metrics, &mut turns_seen),
+                Some(probe) => self.report_progress(probe, &mut probing, interval.is_some()),
             }
         }
     }
 
-    /// Feeds the watchdog only if the Raft thread has run a turn. Turns continue even if there is
-    /// no leader or the disk hangs. Neither condition triggers the watchdog.
-    fn feed_watchdog(&self, metrics: &Metrics, turns_seen: &mut u64) {
-        let turns = metrics.turns.count();
-        if std::mem::replace(turns_seen, turns) != turns {
-            self.notify("WATCHDOG=1");
+    /// If the last probe has completed, reports that and starts the next. A probe runs on
+    /// async-std's executor, so it also checks the socket threads.
+    fn report_progress(
+        &self,
+        probe: &Probe,
+        probing: &mut Option<JoinHandle<()>>,
+        has_watchdog: bool,
+    ) {
+        let is_stopping = self.is_stopping.load(Ordering::Relaxed);
+        if let Some(task) = probing.as_mut() {
+            if task.now_or_never().is_none() {
+                return;
+            }
+            if has_watchdog {
+                self.notify("WATCHDOG=1");
+            }
+            if is_stopping {
+                self.notify(STOPPING);
+            }
         }
+        *probing = (has_watchdog || is_stopping).then(|| tasks::spawn_boxed(probe()));
     }
 
     fn notify(&self, message: &str) {
@@ -156,18 +181,17 @@ mod tests {
     /// Returns a link and the manager's end of it.
     fn linked() -> (Link, UnixDatagram) {
         let name = format!("raftq-watchdog-{}", fastrand::u64(..));
-        let manager = SocketAddr::from_abstract_name(name).unwrap();
+        let manager = SocketAddr::from_abstract_name(&name).unwrap();
         let inbox = UnixDatagram::bind_addr(&manager).unwrap();
         inbox.set_nonblocking(true).unwrap();
-        let socket = UnixDatagram::unbound().unwrap();
-        (Link { socket, manager, metrics: OnceLock::new() }, inbox)
+        (Link::new(OsStr::new(&format!("@{name}"))).unwrap(), inbox)
     }
 
     #[test]
     fn p2_ready_is_sent_only_after_a_health_check_has_passed() {
         let (link, inbox) = linked();
         let (mut checks, mut message) = (0, [0; 64]);
-        Notifier(Some(Arc::new(link))).ready(&Arc::default(), || {
+        Notifier(Some(Arc::new(link))).ready(Box::new(|| async {}.boxed()), || {
             assert!(inbox.recv(&mut message).is_err(), "too early");
             checks += 1;
             checks == 3
@@ -178,15 +202,32 @@ mod tests {
     }
 
     #[test]
-    fn p3_watchdog_is_fed_only_after_a_turn() {
+    fn p3_watchdog_is_fed_and_a_stop_extended_only_after_a_probe() {
         let (link, inbox) = linked();
-        let (metrics, mut turns_seen) = (Metrics::default(), 0);
-        for has_turned in [false, true, false, false, true, true] {
-            if has_turned {
-                metrics.turns.observe(1);
-            }
-            link.feed_watchdog(&metrics, &mut turns_seen);
-            assert_eq!(inbox.recv(&mut [0; 64]).is_ok(), has_turned);
+        link.is_stopping.store(true, Ordering::Relaxed);
+        let (pass, passes) = async_std::channel::unbounded();
+        let probe: Probe = Box::new(move || {
+            let passes = passes.clone();
+            async move { passes.recv().await.unwrap_or_default() }.boxed()
+        });
+        let mut probing = None;
+        let mut report = || {
+            link.report_progress(&probe, &mut probing, true);
+            let next = || {
+                let mut bytes = [0; 64];
+                let count = inbox.recv(&mut bytes).ok()?;
+                Some(String::from_utf8_lossy(&bytes[..count]).into_owned())
+            };
+            std::iter::from_fn(next).collect::<Vec<_>>()
+        };
+        for _ in 0..3 {
+            assert!((0..5).all(|_| report().is_empty()), "the probe is stuck");
+            pass.try_send(()).unwrap();
+            let mut tries = (0..60_000).map(|_| {
+                std::thread::sleep(Duration::from_millis(1));
+                report()
+            });
+            assert_eq!(tries.find(|sent| !sent.is_empty()).unwrap(), ["WATCHDOG=1", STOPPING]);
         }
     }
 }

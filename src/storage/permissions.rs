@@ -61,6 +61,23 @@ pub(crate) fn is_exposed(path: &Path) -> bool {
     allows(path, 0o001) && names(path).any(|it| is_data_file(&it) && allows(&path.join(it), 0o004))
 }
 
+/// Returns advice if `error` says that this process may not write to the data directory `path`.
+pub(crate) fn write_advice(error: &io::Error, path: &Path) -> Option<String> {
+    let path = std::path::absolute(path).ok()?;
+    let (dir, owner) = path.ancestors().find_map(|it| Some((it, it.metadata().ok()?.uid())))?;
+    let (uid, shown) = (geteuid().as_raw(), dir.display());
+    if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+        return Some(format!("Mount a writable volume at {shown}, or choose another --data"));
+    }
+    let path = path.display();
+    (error.kind() == io::ErrorKind::PermissionDenied).then(|| {
+        format!(
+            "This process runs as uid {uid}, and {shown} belongs to uid {owner}. As root, run \
+             `mkdir -p {path} && chown -R {uid} {path}`; in Kubernetes, set `fsGroup`"
+        )
+    })
+}
+
 /// Lists a directory. If it is unreadable, the caller's next access reports that.
 fn names(path: &Path) -> impl Iterator<Item = String> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();

@@ -31,6 +31,10 @@ pub(crate) fn reserve_threads(blocking: usize) -> std::io::Result<()> {
     URGENT.reserve(1)
 }
 
+/// Returns a future that completes once some part of the process has shown that it is working.
+#[cfg(feature = "server")]
+pub(crate) type Probe = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// Runs a future in the background. Dropping the handle does not cancel it.
 pub(crate) fn spawn<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,

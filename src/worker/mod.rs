@@ -30,5 +30,6 @@ pub(crate) mod steps;
 pub(crate) mod stop_signals;
 pub mod supervisor;
 pub mod user;
+pub(crate) mod working_directory;
 
 pub use crate::compat::worker::*;

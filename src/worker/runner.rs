@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_std::channel::{self, Receiver, Sender};
 use async_std::task::JoinHandle;
 use futures::FutureExt;
+use futures::channel::oneshot;
 use futures::future::{BoxFuture, Fuse, FusedFuture, RemoteHandle};
 use rustix::process::{getpid, set_child_subreaper};
 
@@ -21,7 +22,7 @@ use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::{MEMORY, Resource};
 use crate::replica::view::Notice;
-use crate::tasks;
+use crate::tasks::{self, Probe};
 use crate::types::{Incarnation, QueueName, WorkerId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -137,6 +138,10 @@ enum Message {
     Input(Input),
     Guard(u64, FromGuard),
     Started(u64, io::Result<Link>),
+    /// See [`Supervisor::limit_overrun`].
+    Overrun(Duration),
+    /// The task drops the sender, which shows that it is running.
+    Probe(oneshot::Sender<()>),
 }
 
 impl Runner {
@@ -231,6 +236,24 @@ impl Runner {
         let (run, task) = driver.run(messages, Arc::clone(&status)).remote_handle();
         tasks::spawn(run);
         Ok(Self { inbox, status, grace, task })
+    }
+
+    /// See [`Supervisor::limit_overrun`].
+    pub(crate) fn limit_overrun(&self, overrun: Duration) {
+        tasks::block_on(deliver(&self.inbox, Message::Overrun(overrun)));
+    }
+
+    /// Returns a probe of the worker's task, which runs with or without a leader.
+    pub(crate) fn probe(&self) -> Probe {
+        let inbox = self.inbox.clone();
+        Box::new(move || {
+            let (inbox, (sender, dropped)) = (inbox.clone(), oneshot::channel());
+            async move {
+                deliver(&inbox, Message::Probe(sender)).await;
+                dropped.await.unwrap_or_default();
+            }
+            .boxed()
+        })
     }
 
     /// Stops the worker gracefully. Commands that outlast the grace period are killed and their
@@ -357,6 +380,8 @@ impl Driver {
     fn handle_message(&mut self, message: Message) {
         let input = match message {
             Message::Input(input) => input,
+            Message::Overrun(overrun) => return self.supervisor.limit_overrun(overrun),
+            Message::Probe(sender) => return drop(sender),
             Message::Guard(of, _) | Message::Started(of, _) if of != self.generation => return,
             Message::Guard(_, from) => {
                 self.host.observe(&from);

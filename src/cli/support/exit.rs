@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use crate::jobs::terminal::printable;
+use crate::node::journal;
 use crate::wire::message::{Code, Refusal};
 
 /// The exit code of the program. Scripts depend on these numbers, so they never change.
@@ -117,7 +118,7 @@ impl Failure {
 
     /// Prints the failure on stderr, ignoring write errors.
     pub fn report(&self) {
-        narrate(&self.to_string());
+        narrate(&journal::with_priority(log::Level::Error, self.to_string()));
     }
 }
 

@@ -28,6 +28,7 @@ use crate::worker::guard_protocol::{Event, Start};
 use crate::worker::job_endpoint::{JobEndpoint, Tokens};
 use crate::worker::runner::{Config, Host, Runner};
 use crate::worker::user::User;
+use crate::worker::working_directory;
 
 /// The id and the long name of `--commands`.
 pub(super) const FLAG: &str = "commands";
@@ -208,6 +209,7 @@ pub(super) fn start(
             start.variables.insert(name.into(), value.into());
         }
     };
+    working_directory::check(&flags.defaults, flags.other_user());
     config.guard_args.extend(flags.guard_args());
     Runner::start_commands(config, equipment, Box::new(prepare), host)
         .map_err(failed("its guard process failed"))

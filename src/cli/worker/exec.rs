@@ -18,7 +18,7 @@ use crate::client::error::Error;
 use crate::jobs::job::{EXIT_TRY_LATER, Verdict};
 use crate::jobs::reason::roughly;
 use crate::storage::identity::LOCK;
-use crate::storage::permissions::restrict_worker_files;
+use crate::storage::permissions::{restrict_worker_files, write_advice};
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -52,7 +52,10 @@ pub fn look_up(program: &str) -> Result<(), String> {
 /// Creates and locks the worker's directory. Nodes use the same lock, because processes that share
 /// a directory would kill each other's commands.
 pub(crate) fn claim(dir: &Path) -> Result<File, String> {
-    let failed = |error| format!("--data {}: {error}", dir.display());
+    let failed = |error: std::io::Error| {
+        let advice = write_advice(&error, dir).map(|it| format!(". {it}")).unwrap_or_default();
+        format!("--data {}: {error}{advice}", dir.display())
+    };
     // Job output is private.
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     let lock = File::options().create(true).append(true).open(dir.join(LOCK)).map_err(failed)?;
@@ -103,7 +106,7 @@ impl Host for ExecHost {
         // The program existed at startup. If it is missing now, an upgrade is probably in progress,
         // so the job is not at fault.
         if let Some(Err(why)) = start.argv.first().map(|program| look_up(program)) {
-            narrate(&format!("raftq: job {} will be retried later: {why}", start.job));
+            log::warn!("job {} will be retried later: {why}", start.job);
             let failed = Verdict::failed(format!("not begun: {why}"));
             return Some(Verdict { exit_code: Some(EXIT_TRY_LATER), ..failed });
         }

@@ -4,6 +4,7 @@
 mod commands;
 pub mod exec;
 mod forget;
+mod lifecycle;
 
 pub use crate::compat::cli_worker::*;
 use std::collections::BTreeSet;
@@ -11,10 +12,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use futures::channel::oneshot;
 use serde::Serialize;
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
+use signal_hook::consts::SIGINT;
 
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
@@ -26,6 +25,7 @@ use crate::cli::support::session::{Session, failure_of};
 use crate::cli::worker::commands::{CommandFlags, CommandOptions};
 use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
 use crate::cli::worker::forget::ForgetArgs;
+use crate::cli::worker::lifecycle::Lifecycle;
 use crate::cli::workers::{self, WorkersArgs};
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
@@ -43,7 +43,7 @@ use crate::worker::live_output::Live;
 use crate::worker::output_files::Janitor;
 use crate::worker::runner::{Config, Jobs, Runner};
 use crate::worker::served_output::ServedOutput;
-use crate::worker::stop_signals::debounced;
+use crate::worker::working_directory;
 
 /// Options of `worker`.
 #[derive(Clone, Debug, Args)]
@@ -111,7 +111,7 @@ enum AddedVerb {
         After SIGTERM or SIGINT, the worker starts no more jobs. Jobs that are still running when \
         --grace expires are requeued. A service manager may send the signal to every process. If \
         the signal kills a command, that job is requeued immediately. A second signal stops the \
-        worker and its commands immediately.\n\n\
+        worker and its commands immediately. SIGHUP has no effect.\n\n\
         If the worker dies or stalls, a guard process kills its commands, and the jobs are \
         reassigned within about 3 s, or after their --lease. The worker exits with code 1 if another worker starts with \
         the same name."
@@ -153,6 +153,10 @@ pub struct WorkerArgs {
     pub data: Option<PathBuf>,
 
     /// How long running jobs may continue after SIGTERM before they are requeued.
+    ///
+    /// A command then gets SIGTERM, and SIGKILL after its --kill-after. Unless systemd extends the
+    /// stop timeout (Type=notify), a --kill-after above 5s is taken out of this time. In a
+    /// container, this time includes all cleanup.
     #[arg(long, value_name = "DUR", default_value = "10s", value_parser = values::duration, allow_hyphen_values = true)]
     pub grace: Duration,
 
@@ -414,11 +418,12 @@ fn start_exec(
     host: ExecHost,
 ) -> Result<Runner, String> {
     if std::env::var_os("RAFTQ_TOKEN").is_some_and(|token| !token.is_empty()) {
-        narrate(
-            "raftq: commands do not inherit RAFTQ_TOKEN. If they run raftq inputs, retry-after or \
+        log::warn!(
+            "commands do not inherit RAFTQ_TOKEN. If they run raftq inputs, retry-after or \
              progress, give the worker its token with RAFTQ_TOKEN_FILE instead",
         );
     }
+    working_directory::check_current();
     // Pass the worker's token to its commands, because `raftq progress` needs it. This is safe,
     // because every command runs the worker's own program.
     config.guard_args.push("--command-env=RAFTQ_TOKEN_FILE".into());
@@ -429,12 +434,20 @@ fn start_exec(
 
 /// Runs a worker until it is stopped.
 fn work(options: &WorkerOptions, session: &Session) -> Outcome {
+    let mut lifecycle = Lifecycle::start().map_err(cannot)?;
+    let outcome = serve(options, &mut lifecycle, session);
+    outcome.inspect_err(|failure| lifecycle.failed(&failure.message))
+}
+
+fn cannot(why: String) -> Failure {
+    Failure::other(format!("the worker cannot start: {why}"))
+}
+
+fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) -> Outcome {
     check(options)?;
     let (args, flags) = (&options.args, options.commands.flags()?);
     warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
-    let cannot = |why: String| Failure::other(format!("the worker cannot start: {why}"));
     let _lock = args.data.as_deref().map(claim).transpose().map_err(cannot)?;
-    let (first, second) = signals().map_err(cannot)?;
     let name = args.name.clone().unwrap_or_else(|| match flags.commands {
         true => commands::default_name(args.data.is_some()),
         false => {
@@ -473,15 +486,15 @@ fn work(options: &WorkerOptions, session: &Session) -> Outcome {
     narrate(&format!(
         "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"
     ));
-    match runner.wait(first, second) {
+    match lifecycle.run(runner) {
         Ok(report) => ended(name.as_str(), &report, flags, session),
         // Exit without notifying the cluster, as if killed. The guard kills the commands.
         Err(signal) => {
-            narrate(
-                "raftq: received a second signal, exiting now; running jobs will be reassigned in \
+            log::warn!(
+                "received a second signal, exiting now; running jobs will be reassigned in \
                  about 3 s, or after their leases",
             );
-            Ok(if signal == Ok(SIGINT) { Exit::Interrupted } else { Exit::Terminated })
+            Ok(if signal == Some(SIGINT) { Exit::Interrupted } else { Exit::Terminated })
         }
     }
 }
@@ -512,23 +525,6 @@ fn ended(name: &str, report: &StopReport, flags: &CommandFlags, session: &Sessio
         }
     }
     Ok(Exit::Ok)
-}
-
-/// Returns receivers for the first and the second SIGTERM or SIGINT.
-fn signals() -> Result<(oneshot::Receiver<i32>, oneshot::Receiver<i32>), String> {
-    let mut signals = Signals::new([SIGTERM, SIGINT])
-        .map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let (first, first_heard) = oneshot::channel();
-    let (second, second_heard) = oneshot::channel();
-    std::thread::Builder::new()
-        .name("signals".into())
-        .spawn(move || {
-            for (signal, tell) in debounced(&mut signals).zip([first, second]) {
-                let _nobody_waits = tell.send(signal).is_err();
-            }
-        })
-        .map_err(|error| format!("cannot start a thread: {error}"))?;
-    Ok((first_heard, second_heard))
 }
 
 #[cfg(test)]

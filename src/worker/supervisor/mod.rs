@@ -140,7 +140,8 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     protocol: WorkerProtocol,
-    source: Source,
+    /// See [`Supervisor::limit_overrun`].
+    overrun: Duration,
     /// The command to run for each payload. `None` if the jobs are commands.
     exec: Option<Vec<String>>,
     attempts: BTreeMap<Fence, Attempt>,
@@ -196,7 +197,7 @@ impl Supervisor {
         }
         Self {
             protocol,
-            source,
+            overrun: if source == Source::Replica { Duration::ZERO } else { Duration::MAX },
             exec,
             attempts: BTreeMap::new(),
             pending: BTreeSet::new(),

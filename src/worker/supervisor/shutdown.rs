@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::client::worker_protocol::Source;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
@@ -10,10 +9,10 @@ use crate::worker::guard_protocol::Order;
 use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::{Action, Stage, Supervisor};
 
-/// Minimum cleanup time for a command, regardless of the node's grace period.
+/// Minimum cleanup time for a command, regardless of the grace period.
 const CLEANUP_MIN: Duration = Duration::from_millis(500);
 
-/// A node reserves a tenth of its grace period for releasing jobs, but at most one second.
+/// If cleanup is part of the grace period, a tenth is reserved for releasing jobs, at most 1 s.
 const RELEASE_PART: u32 = 10;
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -29,31 +28,38 @@ const GUARD_TIME: Duration = Duration::from_secs(3);
 pub(super) struct Stop {
     began: Moment,
     grace: Duration,
-    /// Whether cleanup must fit in the grace period. A node sets this flag, because it may be
-    /// killed when its grace period ends.
-    is_strict: bool,
+    overrun: Duration,
 }
 
 impl Stop {
     /// Returns the times at which a command gets `SIGTERM` and `SIGKILL`. `kill_after` is the job's
     /// setting.
     pub(super) fn signals(self, kill_after: Option<Duration>) -> (Moment, Moment) {
-        if !self.is_strict {
+        let wanted = kill_after.unwrap_or(KILL_GRACE);
+        if !self.overrun.is_zero() && wanted <= self.overrun {
             let term = self.began.after(self.grace);
-            return (term, term.after(kill_after.unwrap_or(KILL_GRACE)));
+            return (term, term.after(wanted));
         }
-        let all = (self.grace - (self.grace / RELEASE_PART).min(RELEASE_TIME_MAX)).max(CLEANUP_MIN);
+        let all = self.grace - (self.grace / RELEASE_PART).min(RELEASE_TIME_MAX);
+        let all = all.max(CLEANUP_MIN).max(self.overrun);
         let cleanup = kill_after.unwrap_or((self.grace / 2).clamp(CLEANUP_MIN, KILL_GRACE));
         (self.began.after(all.saturating_sub(cleanup)), self.began.after(all))
     }
 }
 
 impl Supervisor {
+    /// Sets how long a shutdown may outlast its grace period. A command whose cleanup is longer gets
+    /// `SIGTERM` early, because its job would be stranded if the process were killed. The default is
+    /// zero for a node, and otherwise unlimited.
+    pub(crate) fn limit_overrun(&mut self, overrun: Duration) {
+        self.overrun = overrun;
+    }
+
     pub(super) fn stop(&mut self, grace: Duration, now: Moment) {
         if self.stop.is_some() {
             return;
         }
-        let stop = Stop { began: now, grace, is_strict: self.source == Source::Replica };
+        let stop = Stop { began: now, grace, overrun: self.overrun };
         let last_kill = self.attempts.values().map(|it| stop.signals(it.kill_after()).1).max();
         self.protocol.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(EXIT_TIMEOUT));
         self.stop = Some(stop);
@@ -141,17 +147,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn command_that_needs_long_to_clean_up_is_asked_early_in_the_grace_of_its_node() {
-        let signals = |is_strict, grace_ms, kill_after_ms: Option<u64>| {
-            let stop = Stop { began: Moment(0), grace: Duration::from_millis(grace_ms), is_strict };
-            let (term, kill) = stop.signals(kill_after_ms.map(Duration::from_millis));
-            (term.0, kill.0)
-        };
-        assert_eq!(signals(true, 10_000, None), (4000, 9000));
-        assert_eq!(signals(true, 10_000, Some(8000)), (1000, 9000));
-        assert_eq!(signals(true, 10_000, Some(60_000)), (0, 9000), "the grace is the bound");
-        assert_eq!(signals(true, 0, None), (0, 500));
-        assert_eq!(signals(false, 10_000, None), (10_000, 15_000));
-        assert_eq!(signals(false, 10_000, Some(60_000)), (10_000, 70_000));
+    fn long_cleanup_starts_early_unless_the_stop_may_overrun() {
+        let (node, managed) = (Duration::ZERO, Duration::MAX);
+        assert_eq!(signals(node, 10_000, None), (4000, 9000));
+        assert_eq!(signals(node, 10_000, Some(0)), (9000, 9000));
+        assert_eq!(signals(node, 10_000, Some(8000)), (1000, 9000));
+        assert_eq!(signals(node, 10_000, Some(60_000)), (0, 9000), "the grace is the bound");
+        assert_eq!(signals(node, 0, None), (0, 500));
+        assert_eq!(signals(managed, 10_000, None), (10_000, 15_000));
+        assert_eq!(signals(managed, 10_000, Some(60_000)), (10_000, 70_000));
+        assert_eq!(signals(KILL_GRACE, 10_000, None), (10_000, 15_000));
+        assert_eq!(signals(KILL_GRACE, 30_000, Some(120_000)), (0, 29_000));
+    }
+
+    #[test]
+    fn no_job_can_lengthen_a_limited_stop_and_asking_for_more_never_gives_less() {
+        for overrun_ms in [0, 5000] {
+            for grace_ms in [0, 100, 1000, 5000, 5600, 10_000, 600_000] {
+                let mut previous_ms = 0;
+                for kill_after_ms in [0, 1, 499, 5000, 5001, 9000, 120_000, 3_600_000] {
+                    let overrun = Duration::from_millis(overrun_ms);
+                    let (term, kill) = signals(overrun, grace_ms, Some(kill_after_ms));
+                    assert!(kill <= (grace_ms + overrun_ms).max(500));
+                    assert!((previous_ms..=kill_after_ms).contains(&(kill - term)));
+                    previous_ms = kill - term;
+                }
+            }
+        }
+    }
+
+    fn signals(overrun: Duration, grace_ms: u64, kill_after_ms: Option<u64>) -> (u64, u64) {
+        let stop = Stop { began: Moment(0), grace: Duration::from_millis(grace_ms), overrun };
+        let (term, kill) = stop.signals(kill_after_ms.map(Duration::from_millis));
+        (term.0, kill.0)
     }
 }

@@ -1,0 +1,64 @@
+//! Runs a worker as a service, with the same signals and notifications as a node.
+
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use signal_hook::consts::SIGHUP;
+
+use crate::cli::support::exit::narrate;
+use crate::client::worker_protocol::StopReport;
+use crate::node::container;
+use crate::node::systemd::Notifier;
+use crate::worker::guard::KILL_GRACE;
+use crate::worker::runner::Runner;
+use crate::worker::stop_signals;
+
+pub(super) struct Lifecycle {
+    notifier: Notifier,
+    /// The first and the second SIGTERM or SIGINT.
+    stops: [oneshot::Receiver<i32>; 2],
+}
+
+impl Lifecycle {
+    pub(super) fn start() -> Result<Self, String> {
+        let [(first, first_heard), (second, second_heard)] = [(); 2].map(|()| oneshot::channel());
+        let mut senders = [first, second].into_iter();
+        stop_signals::listen(move |signal| {
+            if signal == SIGHUP {
+                narrate(
+                    "raftq: SIGHUP: new connections use the current token and certificate files; \
+                     settings need a restart",
+                );
+            } else if let Some(sender) = senders.next() {
+                let _nobody_waits = sender.send(signal).is_err();
+            }
+        })?;
+        Ok(Self { notifier: Notifier::start(), stops: [first_heard, second_heard] })
+    }
+
+    /// Reports that the worker is ready, and blocks until it has stopped. After a second signal,
+    /// drops the worker and returns that signal as the error.
+    pub(super) fn run(&mut self, runner: Runner) -> Result<StopReport, Option<i32>> {
+        let Self { notifier, stops: [first, second] } = self;
+        let is_contained = container::is_main_process();
+        // Only systemd can be asked to wait. Elsewhere, no job may decide how long a stop takes.
+        // Docker's default timeout equals the default grace period.
+        if !notifier.can_extend_stop() {
+            runner.limit_overrun(if is_contained { Duration::ZERO } else { KILL_GRACE });
+        }
+        let health = is_contained.then(|| container::serve_health(runner.probe()));
+        if let Some(Err(error)) = &health {
+            log::warn!("`raftq health` cannot check this worker: {error}");
+        }
+        notifier.ready(runner.probe(), || true);
+        let stop = async {
+            let _signal = first.await;
+            notifier.stopping();
+        };
+        runner.wait(stop, second).map_err(Result::ok)
+    }
+
+    pub(super) fn failed(&self, why: &str) {
+        self.notifier.failed(why);
+    }
+}
