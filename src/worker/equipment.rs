@@ -34,11 +34,19 @@ pub struct EquipmentArgs {
     /// Disk space for full output. 0 keeps none.
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = keep_bytes)]
     output_keep: u64,
+
+    /// Restart this host's jobs at once after a reboot, instead of waiting for their leases.
+    ///
+    /// Set this only if the host and its data directory are never copied while they run, as by a
+    /// snapshot of a virtual machine. A copy would restart jobs that the original is still running.
+    /// It needs --data and /etc/machine-id.
+    #[arg(long, help_heading = "Reboots")]
+    pub(crate) never_cloned: bool,
 }
 
 impl Default for EquipmentArgs {
     fn default() -> Self {
-        Self { resources: Vec::new(), output_dir: None, output_keep: 1 << 30 }
+        Self { resources: Vec::new(), output_dir: None, output_keep: 1 << 30, never_cloned: false }
     }
 }
 
@@ -98,6 +106,7 @@ impl EquipmentArgs {
         Ok(Equipment {
             resources: resources::declared(&self.resources)?,
             files: OutputFiles::new(dir),
+            is_never_cloned: self.never_cloned,
         })
     }
 }
@@ -107,10 +116,15 @@ impl EquipmentArgs {
 pub(crate) struct Equipment {
     pub(crate) resources: Resources,
     pub(crate) files: OutputFiles,
+    pub(crate) is_never_cloned: bool,
 }
 
 impl Default for Equipment {
     fn default() -> Self {
-        Self { resources: Resources::default(), files: OutputFiles::new(None) }
+        Self {
+            resources: Resources::default(),
+            files: OutputFiles::new(None),
+            is_never_cloned: false,
+        }
     }
 }

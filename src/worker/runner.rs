@@ -185,8 +185,8 @@ impl Runner {
             set_child_subreaper(Some(getpid()))?;
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
-        let process = process_secret::obtain(config.notes.as_deref());
-        let Equipment { resources, files } = equipment;
+        let Equipment { resources, files, is_never_cloned } = equipment;
+        let process = process_secret::obtain(config.notes.as_deref(), is_never_cloned);
         if let Some(Resource::Amount(count)) = resources.get("gpu") {
             log::warn!(
                 "gpu={count} is only a count, so jobs get no CUDA_VISIBLE_DEVICES: list the \

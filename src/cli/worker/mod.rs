@@ -357,6 +357,8 @@ pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
         format!("cannot use {} slots: expected 1 to {WORKER_SLOTS_MAX}", args.slots)
     } else if let Some(fault) = options.equipment.fault(args.slots) {
         fault
+    } else if options.equipment.never_cloned && args.data.is_none() {
+        "--never-cloned needs a directory that outlasts a reboot: add --data DIR".into()
     } else if let Some(Err(why)) = args.exec.first().map(|program| look_up(program)) {
         why
     } else {
