@@ -19,6 +19,10 @@ pub(crate) const LEASE_MS_MAX: u64 = 24 * 3_600_000;
 /// wait for a dead host therefore never exceeds the work that the lease protects.
 const AUTO_STEPS_MS: [u64; 2] = [30_000, 300_000];
 
+/// An at-most-once job starts at the last step, because a short lease only buys a quick restart.
+#[cfg(feature = "server")]
+pub(crate) const AUTO_AT_MOST_ONCE_MS: u64 = 300_000;
+
 /// A worker stops an attempt this long before its lease ends, because stopping takes time.
 const STOP_MARGIN_MS: u64 = 500;
 
@@ -34,7 +38,8 @@ pub(crate) const ATTEMPTS_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lease {
-    /// 3 s at first, 30 s once the attempt has run for 30 s, and 5 min after 5 min.
+    /// 3 s at first, 30 s once the attempt has run for 30 s, and 5 min after 5 min. From cluster
+    /// level 9 on, an at-most-once job has 5 min from the start.
     Auto,
     /// This many milliseconds, from 3 s to 24 h.
     Fixed(u64),

@@ -99,8 +99,10 @@ fn output_of_a_dead_worker_is_reported_as_missing() {
     let first = start("first");
     let done = finished(&cluster, &[], "seq 20000");
     let script = "echo $RAFTQ_ATTEMPT; [ $RAFTQ_ATTEMPT = 2 ] || sleep 600";
-    let (once, again) =
-        (submit(&cluster, &["--at-most-once"], script), submit(&cluster, &[], script));
+    let (once, again) = (
+        submit(&cluster, &["--at-most-once", "--lease", "3s"], script),
+        submit(&cluster, &[], script),
+    );
     let mut follower = Process::start(&cluster, "f.log", &["logs", "--full", "-f", &again], &[]);
     follower.wait_for("1\n");
     until("both run", || (cluster.raftq(&["logs", &once]).stdout == b"1\n").then_some(()));

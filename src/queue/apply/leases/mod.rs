@@ -14,7 +14,8 @@ use crate::jobs::command::Event;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::jobs::lease::{
-    ATTEMPTS_MAX, ForgetOutcome, LEASE_MS_MAX, LEASE_MS_MIN, Lease, LeaseView, ProcessClaim,
+    ATTEMPTS_MAX, AUTO_AT_MOST_ONCE_MS, ForgetOutcome, LEASE_MS_MAX, LEASE_MS_MIN, Lease,
+    LeaseView, ProcessClaim,
 };
 use crate::queue::apply::workers::Loss;
 use crate::queue::index::leases::{Detachment, LeasedAttempt, Leases};
@@ -23,7 +24,7 @@ use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Fence, Index, JobId, Millis, WorkerId};
+use crate::types::{Fence, Index, JobId, Level, Millis, WorkerId};
 
 impl Machine {
     pub(crate) fn leases(&self) -> &Leases {
@@ -72,7 +73,12 @@ impl Machine {
     /// current lease.
     pub(crate) fn longer_lease_ms(&self, job: &Job, age_ms: u64) -> Option<u64> {
         let asked = job.options().setup.as_ref().and_then(|setup| setup.lease);
-        let wanted_ms = asked.unwrap_or(self.default_lease()).length_ms(age_ms);
+        let wanted_ms = match asked.unwrap_or(self.default_lease()) {
+            Lease::Auto if job.options().is_at_most_once() && self.level >= Level::PLACEMENT => {
+                AUTO_AT_MOST_ONCE_MS
+            }
+            lease @ (Lease::Auto | Lease::Fixed(_)) => lease.length_ms(age_ms),
+        };
         (wanted_ms > self.leases.get(job.id).map_or(LEASE_MS_MIN, |it| it.lease_ms))
             .then_some(wanted_ms)
     }

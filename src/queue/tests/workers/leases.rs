@@ -80,6 +80,31 @@ fn lost_worker_keeps_only_its_leased_attempts() {
 }
 
 #[test]
+fn at_most_once_job_starts_with_the_longest_automatic_lease_from_level_9() {
+    for (level, automatic_ms) in
+        [(Level::RESILIENCE, None), (Level::PLACEMENT, Some(5 * MINUTE_MS))]
+    {
+        let mut rig = Rig::restoring(level);
+        register(&mut rig, 1, Some(1), &[]);
+        let jobs = [
+            (with(Some(Lease::Auto), true), automatic_ms),
+            (with(Some(Lease::Auto), false), None),
+            (with(Some(Lease::SHORTEST), true), None),
+            (with(Some(Lease::Fixed(MINUTE_MS)), true), Some(MINUTE_MS)),
+        ];
+        for (number, (options, lease_ms)) in (1..).zip(jobs) {
+            rig.submit(command_with(number, options));
+            rig.assign_one(number, "w", 1);
+            assert_eq!(
+                rig.machine.lease_of(id(number)).map(|it| it.lease_ms),
+                lease_ms,
+                "{number}"
+            );
+        }
+    }
+}
+
+#[test]
 fn released_worker_gets_no_long_lease() {
     let mut rig = running(None, [leased()]);
     let (job, fence) = rig.attempt(1);
