@@ -4,7 +4,7 @@ use crate::jobs::access::KeyChange;
 use crate::jobs::bulk::{RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
-use crate::jobs::lease::Process;
+use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::raft::core::Role;
 use crate::replica::capacity::cycle_searches::join_budget_rejection;
@@ -214,15 +214,19 @@ impl<W> Replica<W> {
     ) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
-        self.propose_drafts();
         let process = process.filter(|_| self.below_level(Level::RESILIENCE).is_none());
+        let process = process.map(ProcessClaim::from);
+        if let Some(refusal) = self.protect_name(&new, process.as_ref().map(|it| it.id)) {
+            return self.refuse(waiter, refusal);
+        }
+        self.propose_drafts();
         self.release_non_suspects_of_former(
             &new,
             process.as_ref().is_some_and(|it| !it.kept.is_empty()),
         );
         let is_successor = self.machine.is_succeeded_by(&new);
         let command = match process {
-            Some(process) => Command::RegisterProcess(new, process.into()),
+            Some(process) => Command::RegisterProcess(new, process),
             None => Command::RegisterWorker(new),
         };
         let waits = Waits::Registration { waiter, worker: worker.clone(), incarnation };

@@ -113,8 +113,9 @@ enum AddedVerb {
         the signal kills a command, that job is requeued immediately. A second signal stops the \
         worker and its commands immediately. SIGHUP has no effect.\n\n\
         If the worker dies or stalls, a guard process kills its commands, and the jobs are \
-        reassigned within about 3 s, or after their --lease. The worker exits with code 1 if another worker starts with \
-        the same name."
+        reassigned within about 3 s, or after their --lease.\n\n\
+        With --commands, a worker exits with code 2 if a running worker has its name. Otherwise, \
+        and below cluster level 9, the newer worker takes the name, and the older exits with code 1."
 )]
 pub struct WorkerArgs {
     /// A management subcommand, instead of running a worker.
@@ -516,8 +517,13 @@ fn ended(name: &str, report: &StopReport, flags: &CommandFlags, session: &Sessio
         }
         StopReason::Refused(error) => {
             let failure = failure_of(error, Effect::Reads, session.target());
-            let is_denied = error.refusal().is_some_and(|no| no.code == Code::PermissionDenied);
-            return Err(match flags.commands && is_denied {
+            let has_code = |code| error.refusal().is_some_and(|no| no.code == code);
+            // A service manager does not restart after this exit code. Restarts would take the name
+            // as soon as its holder loses contact.
+            if has_code(Code::AlreadyExists) {
+                return Err(Failure { exit: Exit::Usage, ..failure });
+            }
+            return Err(match flags.commands && has_code(Code::PermissionDenied) {
                 true => failure.hint(
                     "A command worker needs its own name, and a token without --queue: raftq token \
                      add NAME --role worker --commands",

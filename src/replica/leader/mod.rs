@@ -5,6 +5,7 @@ pub mod crash_attribution;
 pub(super) mod crons;
 pub(super) mod deadlines;
 pub(super) mod leases;
+mod name_claims;
 pub(super) mod refill;
 mod tasks;
 mod throttle;
@@ -17,6 +18,7 @@ use crate::queue::machine::Machine;
 use crate::queue::scheduler::Proposed;
 use crate::replica::leader::clock_steps::ClockSteps;
 use crate::replica::leader::leases::PendingLeases;
+use crate::replica::leader::name_claims::NameClaims;
 use crate::replica::leader::refill::Refills;
 use crate::replica::leader::throttle::Throttle;
 use crate::replica::leader::worker_liveness::Liveness;
@@ -30,6 +32,7 @@ pub(super) struct LeaderState {
     term: Term,
     pub(super) liveness: Liveness,
     pub(super) leases: PendingLeases,
+    name_claims: NameClaims,
     /// When the workers' leases were last checked. The value is `None` until the leader applies an
     /// entry of this term.
     leases_checked_at: Option<Ticks>,

@@ -36,6 +36,8 @@ struct WorkerLease {
     /// When the lease was last renewed. A heartbeat or a registration renews the lease, and so can
     /// the leader itself.
     at: Ticks,
+    /// When the worker itself last renewed the lease.
+    heard_at: Option<Ticks>,
     /// Set if the worker has contacted this leader, and so may be assigned jobs.
     has_contacted: bool,
     /// Set while the lease rests only on this leader's election.
@@ -51,6 +53,7 @@ impl WorkerLease {
         Self {
             incarnation,
             at,
+            heard_at: None,
             has_contacted: false,
             is_presumed: false,
             draining: false,
@@ -133,12 +136,13 @@ impl Liveness {
     ) {
         match self.leases.get_mut(worker) {
             Some(lease) if lease.incarnation == incarnation => {
-                lease.at = now;
+                (lease.at, lease.heard_at) = (now, Some(now));
                 (lease.has_contacted, lease.is_presumed) = (true, false);
                 lease.draining = draining;
             }
             Some(_) | None => {
                 let lease = WorkerLease {
+                    heard_at: Some(now),
                     has_contacted: true,
                     draining,
                     ..WorkerLease::new(incarnation, now)
@@ -146,6 +150,11 @@ impl Liveness {
                 self.leases.insert(worker.clone(), lease);
             }
         }
+    }
+
+    /// Returns when this leader last received a heartbeat or a registration of a worker.
+    pub(super) fn heard_at(&self, worker: &WorkerId) -> Option<Ticks> {
+        self.leases.get(worker)?.heard_at
     }
 
     /// Suspends assignments to a worker until its next heartbeat, because a new incarnation is
