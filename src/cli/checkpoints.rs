@@ -7,7 +7,6 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
@@ -16,7 +15,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::own_attempt;
+use crate::cli::support::own_attempt::{note_next_step, own_attempt};
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::clock;
@@ -31,9 +30,6 @@ use crate::worker::steps::{RUNNING_NAME, stopping_worker};
 
 /// Set to the attempt's fence for the command of a step, so that nested steps are recognized.
 const ENV_STEP: &str = "RAFTQ_IN_STEP";
-
-/// The pause before a request is repeated while the cluster is unavailable.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The exit codes of a shell for a program that does not exist, or cannot be executed.
 const EXIT_NOT_FOUND: u8 = 127;
@@ -180,38 +176,25 @@ impl Attempt<'_> {
         }
     }
 
-    /// Repeats a request until the cluster decides it, unless `--timeout` is set. The attempt's
-    /// lease bounds the wait, because the worker stops this process when the lease expires.
+    /// Waits out an outage. A request that is invalid for this job fails the job.
     fn until_decided<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut has_warned = false;
-        loop {
-            let error = match block_on(request()) {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
-            if let Some(refusal) = error.refusal()
-                && matches!(refusal.code, Code::AlreadyExists | Code::InvalidArgument)
-            {
-                return Err(self.fail_permanently(refusal.message.clone()));
-            }
-            if self.session.limit().is_some() || error.is_definite() && !error.is_retryable() {
-                return self.session.told(Err(error), Effect::Writes);
-            }
-            if !std::mem::replace(&mut has_warned, true) {
-                narrate(&format!("raftq: waiting for the cluster: {error}"));
-            }
-            std::thread::sleep(RETRY_PAUSE);
+        let decided = self.session.until_decided(|| block_on(request()));
+        if let Some(refusal) = decided.as_ref().err().and_then(Error::refusal)
+            && matches!(refusal.code, Code::AlreadyExists | Code::InvalidArgument)
+        {
+            return Err(self.fail_permanently(refusal.message.clone()));
         }
+        self.session.told(decided, Effect::Writes)
     }
 
     /// Returns an error that every retry would repeat, and asks the cluster not to retry.
     fn fail_permanently(&self, why: String) -> Failure {
         let note = AttemptNote::new(self.id.0, self.id.1, Note::Next(NextStep::Final));
         // Without the note, the job only uses up its retries first.
-        let _is_noted = self.session.note_attempt(note, None).is_ok();
+        let _is_noted = note_next_step(note, self.session).is_ok();
         Failure::other(why)
     }
 }

@@ -8,7 +8,7 @@ use crate::cli::jobs::show_changed;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::Out;
-use crate::cli::support::own_attempt::own_attempt;
+use crate::cli::support::own_attempt::{note_next_step, own_attempt};
 use crate::cli::support::session::Session;
 use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
@@ -21,7 +21,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "If the command then fails, its job runs again after DUR, and the retry \
         uses no attempt. If the command succeeds, the request has no effect. The exit code is 1 if \
-        this attempt no longer owns the job, or if the job has --at-most-once.\n\n\
+        this attempt no longer owns the job, or if the job has --at-most-once. While the \
+        cluster is unavailable, this waits.\n\n\
         Example:\n  \
         raftq retry-after 30s --hold-group; exit 1")]
 #[non_exhaustive]
@@ -54,7 +55,7 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
     let next = NextStep::from_keys(false, Some(args.delay.0), args.hold_group);
     let next = next.map_err(Failure::usage)?;
     let (job, fence) = own_attempt("retry-after")?;
-    session.note_attempt(AttemptNote::new(job, fence, Note::Next(next)), None)?;
+    note_next_step(AttemptNote::new(job, fence, Note::Next(next)), session)?;
     let setup = session.get_within(job, LOOKUP_TIMEOUT).and_then(|job| job.options?.setup.clone());
     if setup.is_some_and(|setup| setup.at_most_once) {
         return Err(Failure::other(format!(

@@ -23,7 +23,8 @@ The inputs of a job are its prerequisites in the order of --after, followed by t
 batch in submission order. Their results are printed byte for byte, without separators. With \
 --json, each input is one object with its status, error and stdout.
 
-Inside a job, the job's own token or its worker's token is enough.
+Inside a job, the job's own token or its worker's token is enough. While the cluster is \
+unavailable, the job waits.
 
 Without --json, printing stops at the first input that has no complete result. The exit code is \
 then 8 if that job failed or was cancelled, 6 if it has not finished, and 1 if its result was \
@@ -58,11 +59,18 @@ pub(super) fn run(args: &InputsArgs, session: &Session, out: &mut Out) -> Outcom
         Some(named) => (job_ids::to_see(named, session)?, None),
         None => return Err(Failure::usage("this command does not run as a job: specify an ID")),
     };
+    let read = |reader: &mut InputReader| {
+        let input = match fence {
+            Some(_) => session.until_decided(|| reader.next_blocking()),
+            None => reader.next_blocking(),
+        };
+        session.told(input, Effect::Reads)
+    };
     let open = |fence| {
         let source = InputSource::Cluster(session.async_client().clone());
         let reader = InputReader::new(source, id, fence);
         let mut reader = if args.partial { reader.partial() } else { reader };
-        session.told(reader.next_blocking(), Effect::Reads).map(|first| (reader, first))
+        read(&mut reader).map(|first| (reader, first))
     };
     let (mut reader, mut next) = match open(fence) {
         // A command may have a token that allows reads but is not a worker's.
@@ -71,7 +79,7 @@ pub(super) fn run(args: &InputsArgs, session: &Session, out: &mut Out) -> Outcom
     };
     while let Some(input) = next {
         print(&input, args.partial, session.json(), out)?;
-        next = session.told(reader.next_blocking(), Effect::Reads)?;
+        next = read(&mut reader)?;
     }
     if reader.purged() > 0 {
         narrate(&format!("raftq: {} of the inputs of job {id} were purged", reader.purged()));

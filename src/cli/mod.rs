@@ -79,6 +79,7 @@ use crate::cli::submit::placement::SubmitOptions;
 use crate::cli::support::addresses::Target;
 use crate::cli::support::exit::{Exit, Failure};
 use crate::cli::support::output::Out;
+use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
 use crate::cli::token::{AuthArgs, TokenArgs};
 use crate::cli::top::TopArgs;
@@ -269,7 +270,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
 /// Runs a subcommand, and returns its exit code.
 fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
-    let session = || open_in_job(cli).map_or_else(|| open(cli), Ok);
+    let session = || {
+        let session = open_in_job(cli).map_or_else(|| open(cli), Ok);
+        session.inspect(|session| await_leader_in_job(cli, session))
+    };
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
     let outcome = match &cli.verb {
         MainCommand::Node(args) => return node::run(args.clone()).map(process_code),
@@ -363,6 +367,33 @@ fn open_in_job(cli: &CommandLine) -> Option<Session> {
     let session = Session::of_job(&ids, cli.global.timeout, cli.global.json)?;
     let has_other = shows_details && open(cli).is_ok_and(|other| !other.is_denied(&ids));
     (!has_other).then_some(session)
+}
+
+/// Inside a job, makes the subcommands that handle other jobs wait out an outage of its cluster.
+fn await_leader_in_job(cli: &CommandLine, session: &Session) {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a job may be checking on the cluster")]
+    let waits = match &cli.verb {
+        MainCommand::Get(GetArgs { reads, .. })
+        | MainCommand::List(ListArgs { reads, .. })
+        | MainCommand::Show(ShowArgs { reads, .. }) => {
+            !reads.stale && reads.min_index.or(reads.at_index).is_none()
+        }
+        MainCommand::Inputs(args) => !args.is_for_own_job(),
+        MainCommand::Batch(_)
+        | MainCommand::Cancel(_)
+        | MainCommand::Logs(_)
+        | MainCommand::Result(_)
+        | MainCommand::Submit(_)
+        | MainCommand::Wait(_) => true,
+        _ => false,
+    };
+    let given = cli.global.addrs.as_ref().map(|addrs| addrs.0.join(","));
+    if waits
+        && given == std::env::var("RAFTQ_ADDRS").ok()
+        && let Ok((own, _)) = own_attempt("wait")
+    {
+        session.await_leader(own);
+    }
 }
 
 fn target(cli: &CommandLine) -> Result<Target, Failure> {

@@ -4,7 +4,7 @@ pub use crate::compat::cli_result::*;
 use clap::Args;
 
 use crate::cli::submit::print_result;
-use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
@@ -14,13 +14,15 @@ use crate::format::job_references::Named;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::output_layout::Stream;
+use crate::wire::message::Request;
 
 /// Options of `progress`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Run this inside a job's command. It reads RAFTQ_JOB_ID, RAFTQ_FENCE and \
         RAFTQ_ADDRS, which are set for every job. The `get`, `show` and `list` commands display \
         the last report, even after the job has finished. The exit code is 1 if this attempt no \
-        longer owns the job.\n\n\
+        longer owns the job. While the cluster is unavailable, this gives up after 2 s, and \
+        exits with 0.\n\n\
         Example:\n  \
         raftq progress 40 'two of five files'")]
 pub struct ProgressArgs {
@@ -68,7 +70,8 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
         return Err(Failure::usage(text));
     }
     let (job, fence) = own_attempt("progress")?;
-    session.report_progress(ProgressReport { job, fence, percent: args.percent, note })?;
+    let report = ProgressReport { job, fence, percent: args.percent, note };
+    session.told(session.advise(Request::ReportProgress(report)), Effect::Writes)?;
     Ok(Exit::Ok)
 }
 

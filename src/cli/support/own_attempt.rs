@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use crate::cli::support::exit::{Exit, Failure};
-use crate::cli::support::session::Session;
+use crate::cli::support::exit::{Effect, Exit, Failure};
+use crate::cli::support::session::{REQUEST_TIME, Session};
+use crate::client::client::CallOptions;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::next_step::{AttemptNote, Note};
 use crate::types::{Fence, JobId};
+use crate::wire::message::Request;
 use crate::worker::proc::{ENV_FENCE, ENV_JOB_ID};
 
 /// Time limit for noting a wait.
@@ -25,6 +27,13 @@ fn variable<T>(name: &str, subcommand: &str, parse: fn(&str) -> Option<T>) -> Re
         ))
     })?;
     parse(&text).ok_or_else(|| Failure::usage(format!("invalid {name}: {text:?}")))
+}
+
+/// Leaves a note that decides what happens after this attempt, and waits out an outage.
+pub(in crate::cli) fn note_next_step(note: AttemptNote, session: &Session) -> Result<(), Failure> {
+    let options = CallOptions::timeout(session.limit().unwrap_or(REQUEST_TIME));
+    let send = || session.client().call(Request::NoteAttempt(note), options.clone());
+    session.told(session.until_decided(send), Effect::Writes).map(drop)
 }
 
 /// Tells the cluster when this attempt holds its slot while waiting for a pending job, so that

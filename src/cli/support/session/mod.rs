@@ -1,6 +1,7 @@
 //! Wraps the client library for one run of the program, and converts its errors to failures.
 
 mod job;
+mod outage;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -530,9 +531,10 @@ pub fn failure_of(error: &Error, effect: Effect, target: &Target) -> Failure {
     let asked = target.describe();
     match error {
         Error::Refused { refusal, .. } => refused(refusal, effect),
-        Error::Unknown(why) if effect == Effect::Writes => {
-            Failure::new(Exit::Unknown, format!("{why} (nodes: {asked})"))
-        }
+        Error::Unknown(why) if effect == Effect::Writes => Failure::new(
+            Exit::Unknown,
+            format!("no response {why}; the request may have taken effect (nodes: {asked})"),
+        ),
         Error::Unknown(why) => {
             Failure::new(Exit::Unreachable, format!("no response {why} (nodes: {asked})"))
         }
