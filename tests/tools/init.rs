@@ -16,6 +16,7 @@ pub(crate) fn tests() -> Vec<Test> {
             worker_reaps_an_orphan_and_stops_gently,
             death_of_a_guard_ends_what_a_command_started_and_spares_an_orphan,
             death_of_a_guard_spares_what_the_entry_point_started,
+            health_checks_the_worker_of_its_container,
             ctrl_c_arrives_once,
             second_ctrl_c_ends_at_once_with_the_code_of_the_node,
             signal_that_ends_the_child_is_in_the_exit_code,
@@ -72,14 +73,19 @@ impl Container {
         Self { unshare, first, cluster }
     }
 
-    /// Creates an orphan from outside the namespace, as `docker exec` can.
-    fn orphan(&self) -> Pid {
+    /// Returns a command that enters the namespace, as `docker exec` does.
+    fn enter(&self) -> Command {
         let mut nsenter = Command::new("nsenter");
         nsenter.args(["--target", &self.first.as_raw_pid().to_string(), "--pid"]);
         if !geteuid().is_root() {
             nsenter.args(["--user", "--preserve-credentials"]);
         }
-        assert!(nsenter.args(["sh", "-c", "setsid sleep 777 &"]).status().unwrap().success());
+        nsenter
+    }
+
+    /// Creates an orphan from outside the namespace.
+    fn orphan(&self) -> Pid {
+        assert!(self.enter().args(["sh", "-c", "setsid sleep 777 &"]).status().unwrap().success());
         self.find("777")
     }
 
@@ -163,6 +169,8 @@ fn node_reaps_an_orphan() {
 fn worker_reaps_an_orphan_and_stops_gently() {
     let mut container = Container::worker();
     assert_is_reaped(container.orphan());
+    kill_process(container.first, Signal::HUP).unwrap();
+    until("the reload", || container.log().contains("SIGHUP").then_some(()));
     kill_process(container.first, Signal::TERM).unwrap();
     assert_eq!(container.exit_code(), Some(0), "{}", container.log());
 }
@@ -181,6 +189,24 @@ fn death_of_a_guard_spares_what_the_entry_point_started() {
     let helper = container.find("777");
     container.replace_guard();
     assert_eq!(below(container.first, "777"), Some(helper));
+}
+
+fn health_checks_the_worker_of_its_container() {
+    let mut container = Container::worker();
+    container.cluster.kill(1);
+    let addrs = container.cluster.addrs();
+    let health = |flags: &[&str]| {
+        let mut command = container.enter();
+        command.args(["--mount", env!("CARGO_BIN_EXE_raftq"), "health"]).args(flags);
+        let output = command.env("RAFTQ_ADDRS", &addrs).output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+    };
+    assert_eq!(health(&[]), (0, "worker  ok\n".into()));
+    assert_eq!(health(&["--addrs", &addrs]).0, 1, "the node is down");
+    let worker = container.find("--addrs");
+    kill_process(worker, Signal::STOP).unwrap();
+    let frozen = until("the freeze", || Some(health(&["--timeout", "1s"])).filter(|it| it.0 != 0));
+    assert_eq!(frozen, (1, "worker  no response in time\n".into()));
 }
 
 fn ctrl_c_arrives_once() {
@@ -203,6 +229,6 @@ fn second_ctrl_c_ends_at_once_with_the_code_of_the_node() {
 
 fn signal_that_ends_the_child_is_in_the_exit_code() {
     let mut container = Container::worker();
-    kill_process(container.first, Signal::HUP).unwrap();
-    assert_eq!(container.exit_code(), Some(129), "{}", container.log());
+    kill_process(container.find("--addrs"), Signal::KILL).unwrap();
+    assert_eq!(container.exit_code(), Some(137), "{}", container.log());
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::needs::{CGROUP2, NET_NAMESPACE, Test, tests};
-use crate::support::harness::PATIENCE;
+use crate::support::harness::{PATIENCE, until};
 use crate::support::service::{Folder, Logged, Manager, NODE, ends};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -16,6 +16,8 @@ pub(crate) fn tests() -> Vec<Test> {
             node_waits_for_the_name_server,
             node_waits_for_its_address_and_tells_the_service_manager,
             typing_errors_fail_without_waiting,
+            jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned,
+            unwritable_directories_are_explained,
         }
         [NET_NAMESPACE, CGROUP2] => {
             node_that_runs_commands_warns_of_a_group_oom_kill,
@@ -38,6 +40,56 @@ fn own_resolver(folder: &Folder, sources: &str) -> &'static str {
     fs::write(folder.0.join("hosts"), "").unwrap();
     fs::write(folder.0.join("nsswitch.conf"), format!("hosts: {sources}\n")).unwrap();
     "mount --bind hosts /etc/hosts; mount --bind nsswitch.conf /etc/nsswitch.conf"
+}
+
+fn jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned() {
+    for (flag, machine, restarts) in
+        [(" --never-cloned", 1, true), (" --never-cloned", 2, false), ("", 1, false)]
+    {
+        let folder = Folder::with(NODE);
+        let boot = |boot: u8, machine: u8| {
+            let setup = format!(
+                "echo {boot:036} > boot; mount --bind boot /proc/sys/kernel/random/boot_id; \
+                 echo {machine:032} > machine; mount --bind machine /etc/machine-id"
+            );
+            let line = format!("node --config f.toml --command-dir .{flag}");
+            let mut node = Logged::start(&mut isolated(&folder, &setup, &line), &folder.0);
+            node.wait_for("node 1 listens on");
+            node
+        };
+        let client = |node: &Logged, line: &str| {
+            let mut command = Command::new("nsenter");
+            command.args(["--target", &node.process.0.id().to_string(), "--user", "--net"]);
+            command.args(["--preserve-credentials", env!("CARGO_BIN_EXE_raftq")]);
+            command.args(["--addrs", "127.0.0.1:1", "--timeout", "60s"]).args(line.split(' '));
+            ends(0, command.env("XDG_CONFIG_HOME", &folder.0))
+        };
+        let node = boot(1, 1);
+        let job = client(&node, "submit --lease 1h -- sleep 600");
+        let get = format!("get --json {}", job.trim());
+        until("the job runs", || client(&node, &get).contains(r#""running""#).then_some(()));
+        drop(node);
+        let node = boot(2, machine);
+        // This job starts after the worker has registered again.
+        client(&node, "submit --wait -- true");
+        let job: serde_json::Value = serde_json::from_str(&client(&node, &get)).unwrap();
+        assert_eq!(job["attempt"], 1 + u32::from(restarts), "{flag} on machine {machine}");
+    }
+}
+
+fn unwritable_directories_are_explained() {
+    let folder = Folder::with(NODE);
+    let read_only = "mkdir -p ro; mount -t tmpfs -o ro none ro";
+    for verb in ["node --config f.toml", "--addrs 127.0.0.1:1 worker --commands"] {
+        let text = ends(1, &mut isolated(&folder, read_only, &format!("{verb} --data ro/data")));
+        assert!(text.contains("Mount a writable volume"), "{text}");
+        let mut command = isolated(&folder, read_only, &format!("{verb} --command-dir ro"));
+        Logged::start(&mut command, &folder.0).wait_for("cannot write to their working directory");
+        // Without capabilities, root obeys the mode.
+        let denied = r#"mkdir -p -m 500 locked; exec setpriv --bounding-set=-all "$0" "$@""#;
+        let text = ends(1, &mut isolated(&folder, denied, &format!("{verb} --data locked/data")));
+        assert!(text.contains("runs as uid 0") && text.contains("chown"), "{text}");
+    }
 }
 
 fn node_waits_for_the_name_server() {

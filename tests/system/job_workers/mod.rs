@@ -8,6 +8,7 @@ mod guard;
 mod guard_fixture;
 mod leases;
 mod leftover_processes;
+mod lifecycle;
 mod node;
 mod program;
 mod resources;

@@ -1,0 +1,180 @@
+//! Workers as services: signals, notifications, the journal, names and outages.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use super::commands::{Process, cluster, result, workers};
+use crate::support::gate::{Gate, submit};
+use crate::support::harness::{Cluster, path_with_raftq, quoted, until};
+use crate::support::service::{Logged, Manager, Running};
+
+const KINDS: [&[&str]; 2] = [&["--commands"], &["--queue", "q", "--exec", "sh"]];
+
+fn worker(cluster: &Cluster, flags: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    command.args(["--addrs", &cluster.addrs(), "worker"]).args(flags);
+    command.env("XDG_CONFIG_HOME", cluster.settings()).env("PATH", path_with_raftq());
+    command.env_remove("NOTIFY_SOCKET");
+    command
+}
+
+/// Submits a script for a worker of this kind. It runs in the cluster's directory.
+fn script(cluster: &Cluster, kind: &[&str], options: &[&str], text: &str) -> String {
+    let text = format!("cd {}; {text}", quoted(&cluster.dir().display().to_string()));
+    if kind == KINDS[0] {
+        return submit(cluster, options, &text);
+    }
+    cluster.ok(&[&["submit", "--queue", "q", "--payload", &text], options].concat()).trim().into()
+}
+
+fn await_file(cluster: &Cluster, name: &str) {
+    until(name, || cluster.dir().join(name).exists().then_some(()));
+}
+
+fn status(cluster: &Cluster, job: &str) -> String {
+    cluster.json(&["get", job])["status"].as_str().unwrap().into()
+}
+
+#[test]
+fn worker_without_a_leader_is_ready_and_feeds_the_watchdog() {
+    let mut cluster = cluster("lifecycle ready", 1);
+    cluster.kill(1);
+    for kind in KINDS {
+        let manager = Manager::new();
+        let _worker = manager.start(&mut worker(&cluster, kind));
+        for message in ["READY=1", "WATCHDOG=1", "WATCHDOG=1"] {
+            manager.hears(message);
+        }
+    }
+    let manager = Manager::new();
+    let _worker = manager.start(&mut worker(&cluster, &["--commands", "--data", "/dev/null/x"]));
+    assert!(manager.hears("STATUS=").contains("--data"));
+}
+
+#[test]
+fn sighup_is_harmless_and_a_stop_is_extended_until_the_cleanup_has_ended() {
+    for kind in KINDS {
+        let (cluster, manager) = (cluster("lifecycle stop", 1), Manager::new());
+        let mut command = worker(&cluster, &[&["--grace", "100ms"], kind].concat());
+        command.env("NOTIFY_SOCKET", &manager.name).env("WATCHDOG_USEC", "400000");
+        let mut worker = Logged::start(&mut command, cluster.dir());
+        let gate = Gate::new(&cluster, "gate");
+        let text = format!(
+            "clean() {{ touch cleaning; {}; touch cleaned; exit 1; }}
+             trap clean TERM; touch started; sleep 600 & wait",
+            gate.shell()
+        );
+        let job = script(&cluster, kind, &["--lease", "10m", "--kill-after", "10m"], &text);
+        await_file(&cluster, "started");
+        worker.signal(Signal::HUP);
+        worker.wait_for("SIGHUP");
+        worker.signal(Signal::TERM);
+        manager.hears("STOPPING=1");
+        await_file(&cluster, "cleaning");
+        worker.signal(Signal::HUP);
+        for _ in 0..3 {
+            manager.hears("EXTEND_TIMEOUT_USEC=");
+        }
+        gate.open();
+        assert_eq!(worker.wait_end().code(), Some(0), "{}", worker.text());
+        assert!(cluster.dir().join("cleaned").exists());
+        assert_eq!(status(&cluster, &job), "pending");
+    }
+}
+
+#[test]
+fn job_cannot_lengthen_a_stop_without_a_service_manager() {
+    let cluster = cluster("lifecycle bound", 1);
+    let mut worker =
+        Logged::start(&mut worker(&cluster, &["--commands", "--grace", "1s"]), cluster.dir());
+    let options = ["--lease", "10m", "--kill-after", "10m"];
+    let job = script(&cluster, KINDS[0], &options, "trap '' TERM; touch started; sleep 600");
+    await_file(&cluster, "started");
+    worker.signal(Signal::TERM);
+    assert_eq!(worker.wait_end().code(), Some(0), "{}", worker.text());
+    assert_eq!(status(&cluster, &job), "pending");
+}
+
+#[test]
+fn lines_have_priorities_only_if_stderr_is_the_journal() {
+    let mut cluster = cluster("lifecycle journal", 1);
+    cluster.kill(1);
+    let path = cluster.dir().join("journal");
+    let log = |mut command: Command, inode_offset: u64, last_words: &str| {
+        let file = File::create(&path).unwrap();
+        let (device, inode) = file.metadata().map(|it| (it.dev(), it.ino())).unwrap();
+        command.env("JOURNAL_STREAM", format!("{device}:{}", inode + inode_offset));
+        let _process = Running(command.env_remove("RUST_LOG").stderr(file).spawn().unwrap());
+        until(last_words, || {
+            let text = fs::read_to_string(&path).unwrap();
+            text.lines().find(|line| line.contains(last_words)).map(String::from)
+        })
+    };
+    let mut exec = worker(&cluster, KINDS[1]);
+    exec.env("RAFTQ_TOKEN", "unused");
+    assert!(log(exec, 0, "do not inherit RAFTQ_TOKEN").starts_with("<4>["));
+    assert!(log(worker(&cluster, &[]), 0, "worker --help").starts_with("<3>  For"));
+    assert!(log(worker(&cluster, &[]), 1, "needs a queue").starts_with("raftq: "));
+    assert!(log(cluster.node_command(1), 0, "listens on").starts_with("<6>["));
+}
+
+#[test]
+fn second_command_worker_does_not_displace_a_live_one_but_succeeds_a_dead_one() {
+    let cluster = cluster("lifecycle name", 1);
+    let start = |dir: &str| {
+        let data = cluster.dir().join(dir).display().to_string();
+        let args = ["worker", "--commands", "--data", &data];
+        Process::start(&cluster, &format!("{dir}.log"), &args, &[])
+    };
+    let (first, gate) = (start("first"), Gate::new(&cluster, "gate"));
+    let text = format!("touch started; {}; echo done", gate.shell());
+    let job = script(&cluster, KINDS[0], &["--at-most-once"], &text);
+    await_file(&cluster, "started");
+    let mut second = start("second");
+    assert_eq!(second.exit_code(), Some(2));
+    second.wait_for("--name");
+    gate.open();
+    assert_eq!(result(&cluster, &job), "done\n");
+
+    drop(first);
+    let _second = start("second");
+    assert_eq!(result(&cluster, &submit(&cluster, &[], "echo next")), "next\n");
+    assert_eq!(workers(&cluster).len(), 1);
+}
+
+#[test]
+fn subcommands_inside_a_job_survive_an_outage() {
+    let mut cluster = cluster("lifecycle outage", 1);
+    let path = path_with_raftq();
+    let args = ["worker", "--commands", "--slots", "8", "--command-path", &path];
+    let _worker = Process::start(&cluster, "w.log", &args, &[]);
+    let input = submit(&cluster, &[], "echo input");
+    let gate = Gate::new(&cluster, "gate");
+    let cases = [
+        ("progress", "raftq progress 40; touch continued".to_owned(), ""),
+        ("inputs", "raftq inputs".into(), "input\n"),
+        ("retry", "[ $RAFTQ_ATTEMPT = 2 ] || { raftq retry-after 10ms; exit 1; }".into(), ""),
+        ("result", format!("raftq result {input}"), "input\n"),
+        ("submit", "raftq submit --wait -- echo child".into(), "child\n"),
+    ];
+    let jobs = cases.each_ref().map(|(name, text, _)| {
+        let text = format!("set -e; touch {name}; {}; exec 2>{name}; {text}", gate.shell());
+        script(&cluster, KINDS[0], &["--lease", "10m", "--after", &input], &text)
+    });
+    cases.iter().for_each(|(name, ..)| await_file(&cluster, name));
+    cluster.kill(1);
+    gate.open();
+    await_file(&cluster, "continued");
+    for (name, ..) in &cases[1..] {
+        let stderr = || fs::read_to_string(cluster.dir().join(name)).unwrap();
+        until(name, || stderr().contains("waiting for the cluster").then_some(()));
+    }
+    cluster.spawn(1);
+    cluster.wait_whole();
+    for (job, (name, _, expected)) in jobs.iter().zip(cases) {
+        assert_eq!(result(&cluster, job), expected, "{name}");
+    }
+}
