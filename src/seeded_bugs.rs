@@ -163,10 +163,12 @@ pub enum Bug {
     LaggingVoterIgnored,
     /// A job resumes from its checkpoints although an input has run again.
     StaleStepsReplayed,
+    /// A large job reserves only one worker, even if that worker's jobs never end.
+    ReservationPinned,
 }
 
 impl Bug {
-    pub const ALL: [Self; 73] = [
+    pub const ALL: [Self; 74] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -240,6 +242,7 @@ impl Bug {
         Self::LinksAssumed,
         Self::LaggingVoterIgnored,
         Self::StaleStepsReplayed,
+        Self::ReservationPinned,
     ];
 
     #[must_use]
@@ -305,6 +308,7 @@ impl Bug {
             Self::TimeStaysAhead => "time-stays-ahead",
             Self::DeviceFreedOnCancel => "device-freed-on-cancel",
             Self::NoReservation => "no-reservation",
+            Self::ReservationPinned => "reservation-pinned",
             Self::PlaceIgnoresReservation => "place-ignores-reservation",
             Self::SmallJobsUseTurn => "small-jobs-use-turn",
             Self::StepOverwritten => "step-overwritten",

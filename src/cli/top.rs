@@ -359,7 +359,11 @@ fn worker_table(
         Column::Left("STATE"),
         Column::Right("RUNNING"),
         Column::Right("SLOTS"),
-        Column::Left(if free.is_empty() { "" } else { "            FREE" }),
+        Column::Left(if free.values().all(|it| it.offered.is_empty()) {
+            ""
+        } else {
+            "            FREE"
+        }),
     ]);
     let mut busiest: Vec<&WorkerView> = workers.iter().collect();
     collections::sort_by_key(&mut busiest, |worker| {

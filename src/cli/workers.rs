@@ -21,8 +21,8 @@ use crate::format::resources::format_free;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::count;
-use crate::jobs::resources::Size;
-use crate::types::QueueName;
+use crate::jobs::resources::{Size, WorkerResources};
+use crate::types::{Level, QueueName};
 use crate::wire::message::WorkerView;
 use crate::wire::message::{Reply, Request};
 use crate::wire::reads::Consistency;
@@ -73,11 +73,14 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     ];
     // Scripts select columns by position, so the optional columns come last.
     columns.extend((!detached.is_empty()).then_some(Column::Right("DETACHED")));
-    columns.extend((!free.is_empty()).then_some(Column::Left("FREE")));
+    let has_resources = free.values().any(|it| !it.offered.is_empty());
+    columns.extend(has_resources.then_some(Column::Left("FREE")));
     let mut table = Table::new(&columns);
     for worker in &workers {
         let serves = match &worker.serves {
-            Serves::Commands => "commands".into(),
+            Serves::Commands => {
+                free.get(&worker.id).map(WorkerResources::selection).unwrap_or_default().to_string()
+            }
             Serves::Payloads(queues) => {
                 let names: Vec<&str> = queues.iter().map(|queue| queue.as_str()).collect();
                 format!("payloads of {}", names.join(","))
@@ -94,7 +97,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         ];
         row.extend((!detached.is_empty()).then(|| detached_of(worker).to_string()));
         let own = free.get(&worker.id).map(format_free).unwrap_or_default();
-        row.extend((!free.is_empty()).then(|| own.join(" ")));
+        row.extend(has_resources.then(|| own.join(" ")));
         table.row(row);
     }
     table.write(out, true)?;
@@ -116,28 +119,40 @@ pub struct Need {
     /// The worker must serve this queue's payloads. `None` if the job is a command.
     payloads_of: Option<QueueName>,
     tags: Tags,
-    /// The job's queue and size, if it needs more than a slot.
-    size: Option<(QueueName, Size)>,
+    queue: QueueName,
+    size: Size,
 }
 
 impl Need {
     /// Returns a job's requirements. Returns `None` if the job is a command that any node can run.
     #[must_use]
     pub fn of(job: &NewJob) -> Option<Self> {
+        Some(Self::new(job)).filter(Self::is_special)
+    }
+
+    fn is_special(&self) -> bool {
+        self.payloads_of.is_some() || !self.tags.is_empty() || !self.size.is_plain()
+    }
+
+    /// Returns the requirements of any job.
+    pub(in crate::cli) fn new(job: &NewJob) -> Self {
         let payloads_of = match &job.body {
             Body::Payload(_) => Some(job.queue.clone()),
             Body::Command(_) => None,
         };
         let tags = job.options.as_ref().map(|options| options.tags.clone()).unwrap_or_default();
-        let size = job.options.as_ref().map(|options| options.size()).filter(|it| !it.is_plain());
-        let size = size.map(|size| (job.queue.clone(), size));
-        let is_special = payloads_of.is_some() || !tags.is_empty() || size.is_some();
-        is_special.then_some(Self { payloads_of, tags, size })
+        let size = job.options.as_ref().map(|options| options.size()).unwrap_or_default();
+        Self { payloads_of, tags, queue: job.queue.clone(), size }
     }
 
-    /// Returns a warning if no worker is large enough.
+    /// Returns a warning if no worker is large enough, or if the workers are kept for other jobs.
     fn too_large(&self, deadline: Deadline, session: &Session) -> Option<String> {
-        let (queue, size) = self.size.clone()?;
+        let (queue, size) = (self.queue.clone(), self.size.clone());
+        let may_be_refused =
+            self.payloads_of.is_none() && session.async_client().has_seen_level(Level::PLACEMENT);
+        if size.is_plain() && !may_be_refused {
+            return None;
+        }
         let (command, tags, slots) =
             (self.payloads_of.is_none(), self.tags.clone(), Some(size.slots()));
         let check = Request::CheckNeeds { queue, command, tags, slots, need: size.needs };
@@ -145,7 +160,13 @@ impl Need {
         let Reply::NeedsChecked(why) = session.client().call(check, options).ok()? else {
             return None;
         };
-        Some(format!("{}; the job waits until one does. See raftq workers, and --resource", why?))
+        let why = why?;
+        Some(match why.contains("accepts the job") {
+            true => format!("{why}; the job waits for another worker. See raftq workers"),
+            false => {
+                format!("{why}; the job waits until one does. See raftq workers, and --resource")
+            }
+        })
     }
 
     fn serves(&self, worker: &WorkerView) -> bool {
@@ -191,11 +212,9 @@ pub fn in_a_row(tags: &Tags) -> String {
 /// Warns about requirements that no worker meets. This is not an error, because a worker may start
 /// later.
 pub fn warn_unserved(needs: &BTreeSet<Need>, deadline: Deadline, session: &Session) {
-    if needs.is_empty() {
-        return;
-    }
     // A token that is limited to some queues cannot list the workers.
-    let workers = session.workers_within(deadline.left_at_most(LOOKUP_TIMEOUT));
+    let list = || session.workers_within(deadline.left_at_most(LOOKUP_TIMEOUT));
+    let workers = needs.iter().any(Need::is_special).then(list).flatten();
     let unmet = |need: &Need| workers.as_ref().and_then(|workers| need.unmet(workers));
     for unmet in needs.iter().filter_map(|it| unmet(it).or_else(|| it.too_large(deadline, session)))
     {

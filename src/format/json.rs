@@ -568,7 +568,11 @@ pub struct WorkerShape {
     detached: u32,
     /// `commands` or `payloads`.
     serves: &'static str,
+    /// Null for a command worker that serves all queues.
     queues: Option<Vec<String>>,
+    /// Whether the worker runs only jobs that ask for one of its tags or resources.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dedicated: bool,
     tags: Vec<String>,
     /// The resources that a live worker has declared.
     #[serde(skip_serializing_if = "Resources::is_empty")]
@@ -584,7 +588,11 @@ impl WorkerShape {
     pub(crate) fn new(worker: &WorkerView, detached: u32, all: Option<&WorkerResources>) -> Self {
         let (resources, free) =
             all.map(|it| (it.offered.clone(), it.free.clone())).unwrap_or_default();
-        Self { detached, resources, free, ..Self::from(worker) }
+        let (shape, dedicated) = (Self::from(worker), all.is_some_and(|it| it.dedicated));
+        let named = all.map(|it| &it.queues).filter(|queues| !queues.is_empty());
+        let queues =
+            named.map(|it| it.iter().map(ToString::to_string).collect()).or(shape.queues.clone());
+        Self { detached, queues, dedicated, resources, free, ..shape }
     }
 }
 
@@ -605,6 +613,7 @@ impl From<&WorkerView> for WorkerShape {
             detached: 0,
             serves,
             queues,
+            dedicated: false,
             tags: names(&worker.tags),
             resources: Resources::NONE,
             free: Resources::NONE,

@@ -259,6 +259,7 @@ impl Command {
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
             }
+            Self::RegisterProcess(_, claim) if !claim.selection.is_empty() => Level::PLACEMENT,
             Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
             Self::RetryJobIgnoringAfter(_)
             | Self::DropJob(_)

@@ -6,7 +6,7 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::duration::format_ms;
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
 
@@ -149,25 +149,47 @@ pub struct Process {
     /// Every other attempt that was received under this secret has stopped.
     pub(crate) kept: Vec<(JobId, Fence)>,
     pub(crate) resources: Resources,
+    pub(crate) selection: Selection,
 }
 
 /// A [`Process`] as the log stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "StoredClaim")]
 pub struct ProcessClaim {
     pub(crate) id: ProcessId,
     #[serde(deserialize_with = "list")]
     pub(crate) kept: Vec<(JobId, Fence)>,
-    #[serde(default, skip_serializing_if = "Resources::is_empty")]
+    #[serde(default)]
     pub(crate) resources: Resources,
+    #[serde(default)]
+    pub(crate) selection: Selection,
+}
+
+/// A record is an array, which can omit only its last fields.
+#[derive(Serialize)]
+struct StoredClaim {
+    id: ProcessId,
+    kept: Vec<(JobId, Fence)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resources: Option<Resources>,
+    #[serde(skip_serializing_if = "Selection::is_empty")]
+    selection: Selection,
+}
+
+impl From<ProcessClaim> for StoredClaim {
+    fn from(ProcessClaim { id, kept, resources, selection }: ProcessClaim) -> Self {
+        let resources = Some(resources).filter(|it| !it.is_empty() || !selection.is_empty());
+        Self { id, kept, resources, selection }
+    }
 }
 
 #[cfg(feature = "server")]
 impl From<Process> for ProcessClaim {
-    fn from(Process { secret, kept, resources }: Process) -> Self {
+    fn from(Process { secret, kept, resources, selection }: Process) -> Self {
         use sha2::{Digest, Sha256};
         let mut id = [0; 16];
         id.iter_mut().zip(Sha256::digest(secret.0)).for_each(|(byte, hashed)| *byte = hashed);
-        Self { id: ProcessId(id), kept, resources }
+        Self { id: ProcessId(id), kept, resources, selection }
     }
 }
 

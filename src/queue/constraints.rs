@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
+use crate::jobs::resources::Size;
 use crate::queue::digest::Fold;
 use crate::queue::job::Job;
-use crate::types::{JobId, Millis};
+use crate::types::{JobId, Level, Millis};
 
 /// Constraints on when a job may start and when its attempt must end. Most jobs have none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,13 +46,53 @@ pub struct Constraints {
     pub next_step: NextStep,
     /// The job that the running attempt is waiting for.
     pub awaits_job: Option<JobId>,
-    /// Set on an unfinished job that may be crashing its workers. Images below level 8 lack this
-    /// field, so it is omitted if unset. A record is an array, which can omit only its last fields.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_suspect: bool,
-    /// Set on a suspect that has been excused for a worker's death. Implies `is_suspect`.
+    /// Images below level 8 lack this field, so it is omitted if unset. A record is an array, which
+    /// can omit only its last fields.
+    #[serde(default, skip_serializing_if = "LineFlags::is_empty")]
+    pub(crate) line: LineFlags,
+    /// Set on a suspect that has been excused for a worker's death.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) had_unclear_death: bool,
+}
+
+/// What decides an unfinished job's ready line, apart from its options.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredLineFlags", into = "StoredLineFlags")]
+pub(crate) struct LineFlags {
+    /// The job may be crashing its workers.
+    pub(crate) is_suspect: bool,
+    /// The job is sized, and shares its line with jobs of other sizes. Jobs that have been waiting
+    /// since before [`Level::PLACEMENT`] stay in their lines, so raising the level moves no job.
+    pub(crate) is_shared: bool,
+}
+
+impl LineFlags {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredLineFlags {
+    /// The only form at level 8.
+    Suspect(bool),
+    Both(bool, bool),
+}
+
+impl From<StoredLineFlags> for LineFlags {
+    fn from(stored: StoredLineFlags) -> Self {
+        match stored {
+            StoredLineFlags::Suspect(is_suspect) => Self { is_suspect, is_shared: false },
+            StoredLineFlags::Both(is_suspect, is_shared) => Self { is_suspect, is_shared },
+        }
+    }
+}
+
+impl From<LineFlags> for StoredLineFlags {
+    fn from(LineFlags { is_suspect, is_shared }: LineFlags) -> Self {
+        if is_shared { Self::Both(is_suspect, is_shared) } else { Self::Suspect(is_suspect) }
+    }
 }
 
 impl Constraints {
@@ -71,7 +112,7 @@ impl Constraints {
             timed_retries,
             next_step,
             awaits_job,
-            is_suspect,
+            line: LineFlags { is_suspect, is_shared },
             had_unclear_death,
         } = *self;
         let time = |at: Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
@@ -95,6 +136,9 @@ impl Constraints {
         if is_suspect {
             fold.u8(b's').u8(u8::from(had_unclear_death));
         }
+        if is_shared {
+            fold.u8(b'l');
+        }
     }
 }
 
@@ -110,6 +154,24 @@ impl Job {
         if after != before {
             let kept = (after != Constraints::default()).then(|| Box::new(after));
             self.with_extra(|extra| extra.constraints = kept);
+        }
+    }
+
+    /// Sets [`LineFlags::is_shared`] on a pending job that is new or has changed.
+    pub(in crate::queue) fn choose_line(&mut self, level: Level) {
+        if self.extra.is_some() && self.status == Status::Pending && level >= Level::PLACEMENT {
+            let is_shared = !self.size().is_plain();
+            self.with_constraints(|it| it.line.is_shared = is_shared);
+        }
+    }
+
+    /// See [`Lane::size`](crate::queue::index::ready_lines::Lane::size).
+    pub(in crate::queue) fn line_size(&self) -> Size {
+        let size = self.size();
+        if !size.is_plain() && self.constraints().line.is_shared {
+            size.rounded_down()
+        } else {
+            size
         }
     }
 
@@ -130,7 +192,7 @@ impl Job {
             }
             if status.is_final() {
                 (it.has_released_key, it.timed_retries) = (false, 0);
-                (it.is_suspect, it.had_unclear_death) = (false, false);
+                (it.line, it.had_unclear_death) = (LineFlags::default(), false);
             }
         });
     }

@@ -350,7 +350,7 @@ impl Job {
     /// Returns the job's ready line, even if the job is not ready yet.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        let (queue, is_suspect, size) = (self.queue.clone(), self.is_suspect(), self.size());
+        let (queue, is_suspect, size) = (self.queue.clone(), self.is_suspect(), self.line_size());
         Lane { queue, rank: self.rank(), class: self.class(), is_suspect, size }
     }
 

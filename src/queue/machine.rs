@@ -687,6 +687,7 @@ impl Machine {
         let job = Arc::make_mut(slot);
         change(job);
         job.drop_stale_constraints();
+        job.choose_line(self.level);
         self.indexes.enter(job);
         self.indexes.move_member(job, member, self.now);
         if job.status == Status::Running
@@ -699,20 +700,22 @@ impl Machine {
             self.leases.remove(id);
         }
         if job.status != Status::Running
-            && self.allocations.grant_of(id).is_some()
+            && let Some(grant) = self.allocations.grant_of(id)
             && (self.stopping.get(id).is_none() || is_planted(Bug::DeviceFreedOnCancel))
         {
+            self.registry.touch(&grant.worker);
             self.allocations.remove(id);
         }
         if waited != job.waits() {
             self.dependencies.change(job, waited, job.waits());
         }
         self.changes.extend(before.change(job));
-        let now = ReaderState::of(job);
+        let (now, sequence) = (ReaderState::of(job), job.sequence);
         if was != now {
             self.relations.update_dependent(job);
             self.reader_state_changed(id, was, now);
         }
+        self.summarize_line_of(id, sequence);
     }
 
     /// Adds a job.

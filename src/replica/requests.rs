@@ -213,6 +213,11 @@ impl<W> Replica<W> {
         arrived: Ticks,
     ) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
+        if process.as_ref().is_some_and(|it| !it.selection.is_empty())
+            && let Some(refusal) = self.below_level(Level::PLACEMENT)
+        {
+            return self.refuse(waiter, refusal);
+        }
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
         let process = process.filter(|_| self.below_level(Level::RESILIENCE).is_none());
         let process = process.map(ProcessClaim::from);

@@ -254,6 +254,9 @@ impl<W> Replica<W> {
         }
         let now = self.lease_clock();
         if let Some(leader) = &mut self.leader {
+            if leader.liveness.takes_jobs(worker, incarnation, now) == draining {
+                leader.idle_at = None;
+            }
             leader.liveness.hear(worker, incarnation, draining, now);
             leader.has_new_heartbeat = true;
         }

@@ -21,9 +21,9 @@ use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
-use crate::jobs::resources::{Resources, Usage};
+use crate::jobs::resources::{Resources, Selection, Usage};
 use crate::msgpack::unpack::list;
-use crate::types::{Fence, Incarnation, JobId, WorkerId};
+use crate::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
 use crate::wire::error::{WireError, check_count, check_fault, check_header, kind_name};
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
@@ -87,10 +87,13 @@ impl Request {
             Self::RegisterWorker(registration) => {
                 named::append(&RegisterBody::from(registration), out);
             }
-            Self::RegisterProcess(registration, Process { secret, kept, resources }) => {
+            Self::RegisterProcess(registration, Process { secret, kept, resources, selection }) => {
                 let kept = kept.iter().map(|&(job, fence)| Held { job, fence }).collect();
                 let (process, resources) = (Some(*secret), resources.clone());
-                let body = RegisterBody { process, kept, resources, ..registration.into() };
+                let mut body = RegisterBody { process, kept, resources, ..registration.into() };
+                if !selection.is_empty() {
+                    body.serves = ServesBody::SelectedCommands(selection.clone());
+                }
                 named::append(&body, out);
             }
             Self::Heartbeat { worker, incarnation, draining, held } => {
@@ -340,6 +343,11 @@ fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     if incarnation > Incarnation::MAX {
         return invalid(format!("incarnation {incarnation}; at most {}", Incarnation::MAX));
     }
+    let (serves, selection) = match serves {
+        ServesBody::Commands => (Serves::Commands, Selection::default()),
+        ServesBody::Payloads(queues) => (Serves::Payloads(queues), Selection::default()),
+        ServesBody::SelectedCommands(selection) => (Serves::Commands, selection),
+    };
     if let Serves::Payloads(queues) = &serves {
         check_count(name, "queues", queues.len(), WORKER_QUEUES_MAX)?;
         if queues.is_empty() {
@@ -349,12 +357,15 @@ fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
             return invalid("a queue is named twice".into());
         }
     }
-    check_fault(name, tags.fault().or_else(|| resources.fault()))?;
+    check_fault(name, tags.fault().or_else(|| resources.fault()).or_else(|| selection.fault()))?;
     check_count(name, "kept attempts", kept.len(), ATTEMPTS_MAX)?;
     let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
     let kept: Vec<_> = kept.into_iter().map(|Held { job, fence }| (job, fence)).collect();
     match process {
-        Some(secret) => Ok(Request::RegisterProcess(new, Process { secret, kept, resources })),
+        Some(secret) => {
+            Ok(Request::RegisterProcess(new, Process { secret, kept, resources, selection }))
+        }
+        None if !selection.is_empty() => invalid("`selected_commands` needs `process`".into()),
         None if kept.is_empty() && resources.is_empty() => Ok(Request::RegisterWorker(new)),
         None => invalid("`kept` and `resources` need `process`".into()),
     }
@@ -402,7 +413,7 @@ struct RegisterBody {
     worker: WorkerId,
     incarnation: Incarnation,
     slots: u32,
-    serves: Serves,
+    serves: ServesBody,
     #[serde(default, skip_serializing_if = "Tags::is_empty")]
     tags: Tags,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -415,10 +426,23 @@ struct RegisterBody {
     resources: Resources,
 }
 
+/// A selection is a variant and not a key of its own, because older nodes ignore unknown keys.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ServesBody {
+    Commands,
+    Payloads(Vec<QueueName>),
+    SelectedCommands(Selection),
+}
+
 impl From<&Registration> for RegisterBody {
     fn from(registration: &Registration) -> Self {
         let Registration { worker, incarnation, slots, serves, tags, gave_up } =
             registration.clone();
+        let serves = match serves {
+            Serves::Commands => ServesBody::Commands,
+            Serves::Payloads(queues) => ServesBody::Payloads(queues),
+        };
         let (process, kept, resources) = (None, Vec::new(), Resources::NONE);
         Self { worker, incarnation, slots, serves, tags, gave_up, process, kept, resources }
     }

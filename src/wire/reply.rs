@@ -201,9 +201,10 @@ impl Reply {
                 (1 + it.stages.len()) * ITEM_OVERHEAD_BYTES + ids * RESULT_BYTES
             }
             Self::Usage(usage) => usage_bytes_max(usage),
-            Self::Resources(workers) => {
-                workers.iter().map(|it| ITEM_OVERHEAD_BYTES + 2 * it.offered.memory()).sum()
-            }
+            Self::Resources(workers) => workers
+                .iter()
+                .map(|it| ITEM_OVERHEAD_BYTES + 2 * it.offered.memory() + it.selection().memory())
+                .sum(),
             Self::NeedsChecked(why) => ITEM_OVERHEAD_BYTES + why.as_ref().map_or(0, String::len),
             Self::FullOutput(output) => {
                 ITEM_OVERHEAD_BYTES

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 use clap::Args;
 
 use crate::format::{resources, values};
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::types::WorkerId;
 use crate::worker::output_files::{KEEP_BYTES_MIN, OutputDir, OutputFiles};
 
@@ -72,6 +72,10 @@ impl EquipmentArgs {
             .or(missing)
     }
 
+    pub(crate) fn has_resources(&self) -> bool {
+        !self.resources.is_empty()
+    }
+
     /// Returns whether the output files are on the disk of this directory.
     pub(crate) fn shares_disk_with(&self, data: &Path) -> bool {
         let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
@@ -105,6 +109,7 @@ impl EquipmentArgs {
         }
         Ok(Equipment {
             resources: resources::declared(&self.resources)?,
+            selection: Selection::default(),
             files: OutputFiles::new(dir),
             is_never_cloned: self.never_cloned,
         })
@@ -115,6 +120,8 @@ impl EquipmentArgs {
 #[derive(Clone, Debug)]
 pub(crate) struct Equipment {
     pub(crate) resources: Resources,
+    /// Only for a command worker.
+    pub(crate) selection: Selection,
     pub(crate) files: OutputFiles,
     pub(crate) is_never_cloned: bool,
 }
@@ -123,6 +130,7 @@ impl Default for Equipment {
     fn default() -> Self {
         Self {
             resources: Resources::default(),
+            selection: Selection::default(),
             files: OutputFiles::new(None),
             is_never_cloned: false,
         }

@@ -185,8 +185,11 @@ impl Runner {
             set_child_subreaper(Some(getpid()))?;
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
-        let Equipment { resources, files, is_never_cloned } = equipment;
+        let Equipment { resources, selection, files, is_never_cloned } = equipment;
         let process = process_secret::obtain(config.notes.as_deref(), is_never_cloned);
+        if process.is_none() && !selection.is_empty() {
+            return Err(io::Error::other("--queue and --dedicated need /dev/urandom"));
+        }
         if let Some(Resource::Amount(count)) = resources.get("gpu") {
             log::warn!(
                 "gpu={count} is only a count, so jobs get no CUDA_VISIBLE_DEVICES: list the \
@@ -214,8 +217,18 @@ impl Runner {
         };
         let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
         let (runs, timing) = (Runs::Commands, Timing::default());
-        let profile =
-            Profile { worker, serves, tags, slots, source, runs, timing, process, resources };
+        let profile = Profile {
+            worker,
+            serves,
+            tags,
+            slots,
+            source,
+            runs,
+            timing,
+            process,
+            resources,
+            selection,
+        };
         let saved = config.notes.as_deref().and_then(saved_reports::read);
         let status = Arc::new(SharedStatus { incarnation: first.0.into(), running: 0.into() });
         let driver = Driver {

@@ -304,6 +304,7 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::TimeStaysAhead
         | Bug::DeviceFreedOnCancel
         | Bug::NoReservation
+        | Bug::ReservationPinned
         | Bug::PlaceIgnoresReservation
         | Bug::SmallJobsUseTurn
         | Bug::StepOverwritten

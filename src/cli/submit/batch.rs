@@ -296,7 +296,7 @@ impl<'a> Sender<'a> {
             self.waited.push(Waited { line: item.line, id });
         }
         if self.needs.len() < NEEDS_SHOWN_MAX {
-            self.needs.extend(Need::of(&item.job));
+            self.needs.insert(Need::new(&item.job));
         }
     }
 

@@ -89,9 +89,13 @@ impl FromArgMatches for CommandOptions {
 /// The options of `worker` that only a command worker has.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct CommandFlags {
-    /// Run command jobs from all queues, as a node does.
+    /// Run command jobs, as a node does: from all queues, unless --queue names some.
     #[arg(long)]
     pub(super) commands: bool,
+
+    /// Run only jobs that ask for one of this worker's tags or resources.
+    #[arg(long)]
+    pub(super) dedicated: bool,
 
     /// Run commands as this user, so that they cannot read the worker's token. The worker must run
     /// as root, with CAP_CHOWN, CAP_KILL, CAP_SETGID and CAP_SETUID.

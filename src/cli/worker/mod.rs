@@ -27,6 +27,7 @@ use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
 use crate::cli::worker::forget::ForgetArgs;
 use crate::cli::worker::lifecycle::Lifecycle;
 use crate::cli::workers::{self, WorkersArgs};
+use crate::client::error::Error;
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
 use crate::clock;
@@ -35,6 +36,7 @@ use crate::format::values;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
+use crate::jobs::resources::Selection;
 use crate::node::memory::warn_of_group_oom_kill;
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
@@ -88,6 +90,7 @@ enum AddedVerb {
     args_conflicts_with_subcommands = true,
     after_help = "Examples:\n  \
         raftq worker --commands --slots 8 --data /var/lib/builder\n  \
+        raftq worker --commands --dedicated --resource gpu=0,1\n  \
         raftq worker --queue mail --slots 8 --exec ./send-mail\n  \
         raftq worker --queue thumbs --tag gpu --name thumbs-1 --exec ./thumb 64\n  \
         raftq worker list\n  \
@@ -127,7 +130,7 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// A queue to take payloads from (repeatable, up to 64).
+    /// A queue to take jobs from (repeatable, up to 64) [default with --commands: all].
     #[arg(long = "queue", value_name = "Q")]
     pub queues: Vec<QueueName>,
 
@@ -360,6 +363,8 @@ pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
         fault
     } else if options.equipment.never_cloned && args.data.is_none() {
         "--never-cloned needs a directory that outlasts a reboot: add --data DIR".into()
+    } else if flags.dedicated && args.tags.is_empty() && !options.equipment.has_resources() {
+        "--dedicated needs a --tag or a --resource, or no job could ask for this worker".into()
     } else if let Some(Err(why)) = args.exec.first().map(|program| look_up(program)) {
         why
     } else {
@@ -368,15 +373,17 @@ pub(super) fn check(options: &WorkerOptions) -> Result<(), Failure> {
     Err(Failure::usage(fault).hint("For the options and examples: raftq worker --help"))
 }
 
+fn selection(args: &WorkerArgs, flags: &CommandFlags) -> Selection {
+    Selection { queues: args.queues.clone(), dedicated: flags.dedicated }
+}
+
 fn commands_fault(args: &WorkerArgs, flags: &CommandFlags) -> Option<String> {
     Some(if !args.exec.is_empty() {
         "--commands cannot be combined with --exec, which runs payloads: start a separate worker \
          for each"
             .into()
-    } else if !args.queues.is_empty() {
-        "--commands cannot be combined with --queue, because it serves all queues: to choose its \
-         jobs, use --tag here and in submit"
-            .into()
+    } else if let Some(fault) = selection(args, flags).fault() {
+        fault
     } else if let Some(name) = args.name.as_ref().filter(|name| name.node().is_some()) {
         format!("the name {name} is reserved for a node's built-in worker: choose another --name")
     } else {
@@ -476,7 +483,9 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         options.equipment.equip(&name, is_named, args.data.as_deref()).map_err(cannot)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
-        (commands::start(flags, config, equipment, host, client), "commands".into())
+        let equipment = Equipment { selection: selection(args, flags), ..equipment };
+        let serves = equipment.selection.to_string();
+        (commands::start(flags, config, equipment, host, client), serves)
     } else {
         let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
         (start_exec(args, config, equipment, host), queues.join(", "))
@@ -490,7 +499,7 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"
     ));
     match lifecycle.run(runner) {
-        Ok(report) => ended(name.as_str(), &report, flags, session),
+        Ok(report) => ended(name.as_str(), &report, args, flags, session),
         // Exit without notifying the cluster, as if killed. The guard kills the commands.
         Err(signal) => {
             log::warn!(
@@ -502,8 +511,21 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
     }
 }
 
+/// Returns whether a registration was rejected for its selection. Released nodes cannot decode it.
+fn is_too_old(error: &Error, selection: &Selection) -> bool {
+    let texts = ["selected_commands", "needs level"];
+    let is_about_it = |message: &str| texts.iter().any(|text| message.contains(text));
+    !selection.is_empty() && is_about_it(&error.to_string())
+}
+
 /// Reports why the worker stopped.
-fn ended(name: &str, report: &StopReport, flags: &CommandFlags, session: &Session) -> Outcome {
+fn ended(
+    name: &str,
+    report: &StopReport,
+    args: &WorkerArgs,
+    flags: &CommandFlags,
+    session: &Session,
+) -> Outcome {
     let StopReport { reason, finished, abandoned, .. } = report;
     let count = format!("{finished} jobs done, {abandoned} requeued or revoked");
     match reason {
@@ -514,6 +536,12 @@ fn ended(name: &str, report: &StopReport, flags: &CommandFlags, session: &Sessio
                 "another worker named {name} has started and replaces this one ({count})"
             ))
             .hint("Give each worker its own --name, or omit both --name and --data."));
+        }
+        StopReason::Refused(error) if is_too_old(error, &selection(args, flags)) => {
+            return Err(failure_of(error, Effect::Reads, session.target()).hint(
+                "--queue and --dedicated with --commands need cluster level 9: upgrade all nodes, \
+                 and see raftq cluster level",
+            ));
         }
         StopReason::Refused(error) => {
             let failure = failure_of(error, Effect::Reads, session.target());

@@ -56,7 +56,7 @@ use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
-use crate::jobs::resources::{Resource, Resources};
+use crate::jobs::resources::{Resource, Resources, Selection};
 use crate::types::{Fence, Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::Reply;
 
@@ -315,6 +315,7 @@ impl Worker {
             timing: self.timing,
             process: ProcessSecret::random(),
             resources: self.resources,
+            selection: Selection::default(),
         };
         let first = Incarnation::first(clock::wall(), fastrand::u64(..));
         let protocol = WorkerProtocol::new(profile, first, fastrand::u64(..));

@@ -81,7 +81,9 @@ impl WorkerProtocol {
     }
 
     fn process(&self, secret: ProcessSecret, kept: Vec<(JobId, Fence)>) -> Process {
-        Process { secret, kept, resources: self.profile.resources.clone() }
+        let (resources, selection) =
+            (self.profile.resources.clone(), self.profile.selection.clone());
+        Process { secret, kept, resources, selection }
     }
 
     fn registration(&self) -> Registration {

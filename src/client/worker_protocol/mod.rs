@@ -39,7 +39,7 @@ use crate::jobs::job::attempt::Attempt;
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::AttemptReport;
 use crate::jobs::options::Tags;
-use crate::jobs::resources::{Resources, Usage};
+use crate::jobs::resources::{Resources, Selection, Usage};
 use crate::types::{Fence, Incarnation, JobId, WorkerId};
 use crate::wire::message::{Code, Reply, Request};
 
@@ -100,6 +100,8 @@ pub(crate) struct Profile {
     pub(crate) process: Option<ProcessSecret>,
     /// Only a worker with a secret can declare resources.
     pub(crate) resources: Resources,
+    /// This also needs a secret.
+    pub(crate) selection: Selection,
 }
 
 /// Identifies a call, to match its response.

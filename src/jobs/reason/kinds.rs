@@ -183,6 +183,8 @@ reasons! {
         /// The job may be crashing its workers, and each of them already runs such a job.
         Suspect = "crash_suspect", blocks: true { worker: WorkerId }
         TooLarge = "no_worker_large_enough", blocks: true { workers: u64 }
+        /// The workers that could run the job have `--queue` or `--dedicated`.
+        NotSelected = "workers_kept_for_others", blocks: true { workers: u64 }
         ResourcesBusy = "resources_busy", blocks: true { worker: WorkerId, workers: u64 }
         /// The room that the job needs is reserved for a larger job.
         WorkerReserved = "worker_reserved", blocks: true { worker: WorkerId, job: Option<JobId> }

@@ -1,6 +1,7 @@
 //! Resources: what a worker offers, what a job needs, and what an attempt receives and uses.
 
 mod needs;
+mod selection;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -13,10 +14,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub use needs::Needs;
 #[cfg(feature = "server")]
 pub(crate) use needs::Size;
+pub(crate) use selection::Selection;
 pub use usage::{AttemptUsage, JobUsage, Usage};
 
 use crate::collections::CollectExt;
-use crate::types::WorkerId;
+use crate::types::{QueueName, WorkerId};
 
 /// Maximum resources that a worker declares, or that a job needs.
 pub(crate) const NAMES_MAX: usize = 8;
@@ -230,6 +232,18 @@ pub struct WorkerResources {
     pub offered: Resources,
     /// The part of each resource that no running or stopping attempt has.
     pub free: Resources,
+    /// The only queues that a command worker serves, if it has `--queue`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<QueueName>,
+    /// Whether the worker runs only jobs that ask for one of its tags or resources.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dedicated: bool,
+}
+
+impl WorkerResources {
+    pub(crate) fn selection(&self) -> Selection {
+        Selection { queues: self.queues.clone(), dedicated: self.dedicated }
+    }
 }
 
 fn quoted(text: &str) -> String {

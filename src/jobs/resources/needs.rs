@@ -1,5 +1,6 @@
 //! What a job needs from its worker.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -16,12 +17,32 @@ use crate::jobs::resources::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Needs(Option<Arc<Amounts>>);
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug)]
 struct Amounts {
     by_name: BTreeMap<String, u64>,
-    /// See [`Needs::as_str`].
+    /// See [`Needs::as_str`]. Comparisons ignore it.
     text: String,
 }
+
+impl Ord for Amounts {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.by_name.cmp(&other.by_name)
+    }
+}
+
+impl PartialOrd for Amounts {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Amounts {
+    fn eq(&self, other: &Self) -> bool {
+        self.by_name == other.by_name
+    }
+}
+
+impl Eq for Amounts {}
 
 impl Needs {
     pub(crate) const NONE: Self = Self(None);
@@ -133,6 +154,18 @@ impl Size {
 
     pub(crate) fn is_plain(&self) -> bool {
         self.extra_slots == 0 && self.needs.is_empty()
+    }
+
+    /// Rounds the slots and every amount down to 1, 2 or 4. Jobs with the same result share a ready
+    /// line, so the number of lines does not depend on the exact amounts.
+    pub(crate) fn rounded_down(&self) -> Self {
+        let round = |amount: u64| 1_u8 << amount.clamp(1, 4).ilog2();
+        let each = self.needs.iter().map(|(name, it)| (name.to_owned(), u64::from(round(it))));
+        let by_name = each.collect_map();
+        // The text is never shown, and formatting it would take longer than all the rest.
+        let amounts = (!by_name.is_empty()).then(|| Amounts { by_name, text: String::new() });
+        let extra_slots = u32::from(round(self.slots().into())) - 1;
+        Self { extra_slots, needs: Needs(amounts.map(Arc::new)) }
     }
 
     /// Returns whether a job of size `other` fits wherever one of this size does.

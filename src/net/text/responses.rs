@@ -482,7 +482,7 @@ fn workers(look: &Look, limit: usize) -> String {
         Table::new(&["WORKER", "STATE", "RUNNING", "SLOTS", "SERVES", "TAGS", "REGISTERED"]);
     for worker in look.machine.workers().take(limit) {
         let serves = match &worker.serves {
-            Serves::Commands => "commands".into(),
+            Serves::Commands => look.machine.selection_of(&worker.id).to_string(),
             Serves::Payloads(queues) => {
                 let names: Vec<&str> = queues.iter().map(QueueName::as_str).collect();
                 names.join(",")

@@ -141,12 +141,14 @@ impl Machine {
             ending: None,
             extra: options.map(|options| Arc::new(self.extra_of(options, resolved))),
         };
+        job.choose_line(self.level);
         if job.group().is_some() {
             self.share_extra(&mut job);
         }
         self.lock_for_duration(&job);
         self.note_submitted(&job);
         self.insert(job);
+        self.summarize_line_of(new.id, sequence);
         let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released();
         if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
             self.update_block(new.id);
@@ -259,7 +261,7 @@ impl Machine {
         let fits = job.is_ready()
             && worker.incarnation == pair.incarnation
             && self.is_worker_free(worker)
-            && worker.takes(&class)
+            && self.serves(worker, job)
             && self.has_room(worker, &job.size())
             && (!job.is_suspect() || self.indexes.suspects().on(worker).is_none())
             && self.indexes.ruled_queue(&job.queue).is_none_or(|it| it.room(self.now) > 0)

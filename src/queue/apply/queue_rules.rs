@@ -13,8 +13,8 @@ impl Machine {
     pub(in crate::queue) fn count_start(&mut self, id: JobId, worker: &WorkerId) {
         let Some(job) = self.jobs.get(&id) else { return };
         if self.level >= Level::GROUPS {
-            let tags = || self.registry.get(worker).map(|it| it.tags.clone()).unwrap_or_default();
-            self.indexes.take_turn(job, tags);
+            let reach = || self.registry.get(worker).map(|it| self.registry.reach(it));
+            self.indexes.take_turn(job, || reach().unwrap_or_default());
         }
         if self.rules(&job.queue).is_some_and(|rules| rules.rate.is_some()) {
             let (queue, now) = (job.queue.clone(), self.now);

@@ -252,6 +252,7 @@ impl Machine {
         let Some(attempt) = self.stopping.remove(id) else { return };
         self.leases.remove(id);
         self.allocations.remove(id);
+        self.registry.touch(&attempt.worker);
         self.count_stopping(&attempt, |count| count - 1);
         match self.status_of(id).unwrap_or(Status::Cancelled) {
             // The job was retried, so its dependents wait for the new attempt.

@@ -7,7 +7,7 @@ use crate::jobs::command::{Event, Outcome, RegisterOutcome, Registration, Releas
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessClaim;
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::queue::apply::jobs::withdrawn;
 use crate::queue::apply::retries::outcome_unknown;
 use crate::queue::index::suspects::{Blame, Crash};
@@ -74,7 +74,7 @@ impl Machine {
         claim: Option<&ProcessClaim>,
         events: &mut Vec<Event>,
     ) -> RegisterOutcome {
-        if !is_valid(new) || claim.is_some_and(|claim| claim.resources.fault().is_some()) {
+        if !is_valid(new) || claim.is_some_and(|claim| !is_valid_claim(new, claim)) {
             return RegisterOutcome::Invalid;
         }
         let former = self.registry.get(&new.worker).cloned();
@@ -246,11 +246,14 @@ impl Machine {
         self.draining.set(worker, false);
         self.leases.set_process(worker, None);
         self.allocations.set_offer(worker, Resources::NONE);
+        self.registry.select(worker, Selection::default());
     }
 
     pub(super) fn declare_process(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
         self.leases.set_process(worker, Some(claim.id));
         self.allocations.set_offer(worker, claim.resources.clone());
+        self.registry.select(worker, claim.selection.clone());
+        self.registry.touch(worker);
     }
 
     fn runs_under(&self, job: JobId, fence: Fence) -> bool {
@@ -309,6 +312,11 @@ pub(in crate::queue) fn is_valid(new: &Registration) -> bool {
         && !is_foreign
         && serves_is_valid(&new.serves)
         && new.tags.fault().is_none()
+}
+
+fn is_valid_claim(new: &Registration, claim: &ProcessClaim) -> bool {
+    claim.resources.fault().or_else(|| claim.selection.fault()).is_none()
+        && (claim.selection.is_empty() || new.serves == Serves::Commands)
 }
 
 /// Returns whether the queue list is non-empty, free of duplicates and within the limit.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::jobs::resources::Size;
 use crate::queue::digest::Sum;
 use crate::queue::index::group_jobs::Jobs;
 use crate::queue::index::ready_lines::{Lane, Position, Turn};
@@ -74,6 +75,8 @@ pub(in crate::queue) struct PendingJob {
     pub(super) id: JobId,
     /// The job's lane, unless the job is held.
     pub(super) lane: Option<Lane>,
+    /// A change of size rewrites the job's entry, so that no skyline is out of date.
+    pub(super) size: Size,
     /// Whether the job blocks later jobs if the group is ordered. Every ready job does.
     pub(super) keeps_order: bool,
 }
@@ -264,7 +267,8 @@ mod tests {
     /// Job `n` is held if `n % 3` is 2, and otherwise ready at the rank `n % 3`.
     fn job(number: u8) -> PendingJob {
         let lane = (number % 3 < 2).then(|| Lane::first_at(QueueName::default(), number % 3));
-        PendingJob { sequence: number.into(), id: JobId([number; 16]), lane, keeps_order: true }
+        let (id, size) = (JobId([number; 16]), Size::PLAIN);
+        PendingJob { sequence: number.into(), id, lane, size, keeps_order: true }
     }
 
     fn lines_of(numbers: impl Iterator<Item = u8>) -> GroupLines {

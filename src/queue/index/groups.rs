@@ -174,6 +174,7 @@ impl Member {
                 sequence: job.sequence,
                 id: job.id,
                 lane: (!job.is_held()).then(|| job.lane()),
+                size: job.size(),
                 keeps_order: keeps_order(job),
             })),
             Status::Completed | Status::Failed | Status::Cancelled => None,

@@ -6,12 +6,10 @@ use imbl::OrdMap;
 
 use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
-use crate::jobs::options::Tags;
-use crate::jobs::resources::Size;
 use crate::queue::digest::Sum;
 use crate::queue::index::group_lines::{GroupLine, SaltedLane};
 use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
-use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, ReadyLines, Turn};
+use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, Reach, ReadyLines, Turn};
 use crate::queue::index::resources::Sizes;
 use crate::queue::index::results::Results;
 use crate::queue::index::sorted_map::Ordered;
@@ -92,10 +90,6 @@ pub struct Indexes {
     sum: Sum,
 }
 
-fn counted_size(job: &Job) -> Option<Size> {
-    Some(job.size()).filter(|size| !size.is_plain() && !job.status.is_final())
-}
-
 impl Indexes {
     pub(in crate::queue) fn sizes(&self) -> &Sizes {
         &self.sizes
@@ -110,7 +104,7 @@ impl Indexes {
         if job.extra.is_some() {
             self.results.enter(job);
             self.suspects.enter(job);
-            counted_size(job).into_iter().for_each(|size| self.sizes.enter(size));
+            self.sizes.count(job, true);
         }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
@@ -233,7 +227,7 @@ impl Indexes {
         if job.extra.is_some() {
             self.results.leave(job);
             self.suspects.leave(job);
-            counted_size(job).into_iter().for_each(|size| self.sizes.leave(size));
+            self.sizes.count(job, false);
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
@@ -335,10 +329,15 @@ impl Indexes {
     /// Adds the new offers first, so that a line keeps its turn if its only offer is replaced.
     fn move_offers(&mut self, name: &QueueName, group: &GroupName, offers: &Offers) {
         let (before, after) = (offers.before.as_slice(), offers.after.as_slice());
-        if before == after {
+        let mut sized = after.iter().filter(|offer| !offer.lane().size.is_plain()).peekable();
+        if before == after && sized.peek().is_none() {
             return;
         }
         let queue = self.queues.get_mut(name).expect("the queue of a group with jobs is indexed");
+        // The group may have gained or lost a job behind the one that it offers.
+        for offer in sized.filter(|offer| before.contains(offer)) {
+            self.ready.touch_group(offer.lane(), queue, offer.position);
+        }
         for offer in after.iter().filter(|offer| !before.contains(offer)) {
             let front = GroupFront { group: group.clone(), job: offer.job };
             self.ready.add_group(offer.lane(), queue, offer.position, front);
@@ -378,9 +377,9 @@ impl Indexes {
     }
 
     /// Moves the queue of a job that has just started to the back of the rotation.
-    pub(in crate::queue) fn take_turn(&mut self, job: &Job, worker_tags: impl FnOnce() -> Tags) {
+    pub(in crate::queue) fn take_turn(&mut self, job: &Job, reach: impl FnOnce() -> Reach) {
         let queue = self.queues.get_mut(&job.queue).expect("a job's queue is indexed");
-        self.ready.take_turn(&job.lane(), queue, job.group().is_some(), worker_tags);
+        self.ready.take_turn(&job.lane(), queue, job.group().is_some(), reach);
     }
 
     /// Sets a group's state from an image.
@@ -546,7 +545,7 @@ impl Indexes {
     /// Returns the weight of all jobs, rules and groups.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.job_bytes + self.ruled as u64 * RULES_BYTES + self.groups.bytes()
+        self.job_bytes + self.ruled as u64 * RULES_BYTES + self.groups.bytes() + self.sizes.bytes()
     }
 
     /// Returns how many bytes of job data are only on disk.

@@ -4,18 +4,23 @@
 //! waits in its group instead (see `groups.rs`), and the line lists only the groups
 //! that may start a job. The scheduler therefore never sees a blocked group or a closed queue.
 //!
-//! Suspects (see `suspects.rs`) and jobs of each size have lines of their own, because fewer
-//! workers may start them.
+//! Suspects (see `suspects.rs`) and sized jobs have lines of their own, because fewer workers may
+//! start them. Such a line has jobs of many sizes, and the scheduler searches it by its skylines
+//! (see `skyline.rs`).
 //!
 //! Turns go to whatever has waited longest since its last start. Each line has its own turn, so
 //! that starts at another priority or on other kinds of workers cannot starve it.
 
+use std::collections::BTreeSet;
+
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use crate::collections::CollectExt;
 use crate::jobs::options::{PRIORITY_MAX, Tags};
 use crate::jobs::resources::Size;
 use crate::queue::digest::{Fold, Sum};
+use crate::queue::index::hardware::skip_unknown;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::queues::Queue;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -46,6 +51,11 @@ impl Class {
     pub fn untagged(work: Work) -> Self {
         Self { work, tags: Tags::default() }
     }
+
+    /// Returns whether a job of this class and size may run on a dedicated worker.
+    pub(in crate::queue) fn asks_for_something(&self, size: &Size) -> bool {
+        !self.tags.is_empty() || !size.needs.is_empty()
+    }
 }
 
 /// The key of a ready line. Keys sort by queue first, because closing a queue closes all its lines.
@@ -56,7 +66,24 @@ pub struct Lane {
     pub rank: u8,
     pub class: Class,
     pub(in crate::queue) is_suspect: bool,
+    /// No job of the line is smaller, and all need the same resources. See [`Size::rounded_down`].
     pub(in crate::queue) size: Size,
+}
+
+/// What decides which lines of a queue a worker serves.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct Reach {
+    pub(in crate::queue) tags: Tags,
+    pub(in crate::queue) is_dedicated: bool,
+}
+
+impl Reach {
+    /// Returns whether a worker that serves `served` also serves another lane of the same queue.
+    pub(in crate::queue) fn includes(&self, served: &Lane, other: &Lane) -> bool {
+        other.class.work == served.class.work
+            && other.class.tags.are_among(&self.tags)
+            && (!self.is_dedicated || other.class.asks_for_something(&other.size))
+    }
 }
 
 impl Lane {
@@ -74,6 +101,12 @@ impl Lane {
     /// Returns the lowest possible key of a queue's lines of one priority and class.
     pub(in crate::queue) fn first_in(queue: QueueName, rank: u8, class: Class) -> Self {
         Self { queue, rank, class, is_suspect: false, size: Size::PLAIN }
+    }
+
+    /// Returns a key between the lines of this class and those of the next.
+    pub(in crate::queue) fn after(queue: QueueName, rank: u8, class: Class) -> Self {
+        let size = Size { extra_slots: u32::MAX, ..Size::PLAIN };
+        Self { queue, rank, class, is_suspect: true, size }
     }
 
     /// Returns whether the lanes have the same queue, priority and class.
@@ -254,6 +287,25 @@ impl ReadyLines {
         lines.take_while(move |(lane, _)| lane.queue == *queue)
     }
 
+    /// Returns the lines of one queue, priority and class, from `first` on, whose jobs need no
+    /// resources other than `names`. The other lines cost nothing each.
+    pub(in crate::queue) fn lines_needing_only(
+        &self,
+        first: &Lane,
+        names: &BTreeSet<String>,
+    ) -> Vec<(&Lane, &Line)> {
+        let (mut found, mut rest) = (Vec::new(), self.lines.range(first.clone()..));
+        while let Some((lane, line)) = rest.next().filter(|(it, _)| it.has_class_of(first)) {
+            #[cfg(test)]
+            crate::queue::step_counter::count();
+            match skip_unknown(&lane.size, names) {
+                Some(size) => rest = self.lines.range(Lane { size, ..lane.clone() }..),
+                None => found.push((lane, line)),
+            }
+        }
+        found
+    }
+
     pub(in crate::queue) fn fronts(&self) -> &Fronts {
         &self.fronts
     }
@@ -307,6 +359,7 @@ impl ReadyLines {
     ) {
         // A job behind the first one changes neither the line's position nor its turns.
         if queue.counts.waiting() > 1
+            && lane.size.is_plain()
             && let Some(line) = self.lines.get_mut(lane)
             && line.front.is_some_and(|front| front.sequence < sequence)
             && !line.jobs.is_empty()
@@ -338,6 +391,11 @@ impl ReadyLines {
         self.change(lane, queue, Missing::Create, |line| _ = line.groups.insert(position, front));
     }
 
+    /// Records that the sizes of a group's jobs may have changed.
+    pub(in crate::queue) fn touch_group(&mut self, lane: &Lane, queue: &mut Queue, at: Position) {
+        self.change(lane, queue, Missing::Skip, |line| line.groups.touch(&at));
+    }
+
     pub(in crate::queue) fn remove_group(
         &mut self,
         lane: &Lane,
@@ -357,7 +415,7 @@ impl ReadyLines {
         lane: &Lane,
         queue: &mut Queue,
         is_grouped: bool,
-        worker_tags: impl FnOnce() -> Tags,
+        reach: impl FnOnce() -> Reach,
     ) {
         let turn = self.next_turn();
         self.starts += 1;
@@ -374,30 +432,32 @@ impl ReadyLines {
         if queue.tagged_lines == 0 && !lane.is_special() && !lane.is_suspect {
             return self.change(lane, queue, Missing::Skip, move_back);
         }
-        for lane in self.lanes_for(lane, queue, &worker_tags()) {
+        for lane in self.lanes_for(lane, queue, &reach()) {
             self.change(&lane, queue, Missing::Skip, move_back);
         }
     }
 
-    /// Returns the lanes whose turn a start from `lane` on a worker with these tags uses up. To
+    /// Returns the lanes whose turn a start from `lane` on a worker with this reach uses up. To
     /// bound the work, a wide queue omits the lanes of other classes with several tags or a size.
-    fn lanes_for(&self, lane: &Lane, queue: &Queue, worker_tags: &Tags) -> Vec<Lane> {
+    fn lanes_for(&self, lane: &Lane, queue: &Queue, reach: &Reach) -> Vec<Lane> {
         let work = &lane.class.work;
         let first = |tags| {
             Lane::first_in(lane.queue.clone(), lane.rank, Class { work: work.clone(), tags })
         };
         if queue.is_wide() {
-            let single = worker_tags.as_slice().iter().map(|tag| Tags::new([tag.clone()]));
+            let single = reach.tags.as_slice().iter().map(|tag| Tags::new([tag.clone()]));
             let plain = single.chain([Tags::default(), lane.class.tags.clone()]).map(first);
-            let own = self.lines.range(first(lane.class.tags.clone())..).map(|(other, _)| other);
-            let own = own.take_while(|other| !lane.size.is_plain() && other.has_class_of(lane));
-            let all = plain.flat_map(Lane::with_and_without_suspects).chain(own.cloned());
-            return all.filter(|other| lane.outweighs(other, true)).collect();
+            let own = (!lane.size.is_plain()).then(|| {
+                let names = lane.size.needs.iter().map(|(name, _)| name.to_owned()).collect_set();
+                self.lines_needing_only(&first(lane.class.tags.clone()), &names)
+            });
+            let own = own.into_iter().flatten().map(|(other, _)| other.clone());
+            let all = plain.flat_map(Lane::with_and_without_suspects).chain(own);
+            return all.filter(|it| lane.outweighs(it, true) && reach.includes(lane, it)).collect();
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
-        let lanes = lanes.filter(|other| other.rank == lane.rank && other.class.work == *work);
-        let lanes = lanes.filter(|other| lane.outweighs(other, false));
-        lanes.filter(|other| other.class.tags.are_among(worker_tags)).cloned().collect()
+        let lanes = lanes.filter(|other| other.rank == lane.rank && reach.includes(lane, other));
+        lanes.filter(|other| lane.outweighs(other, false)).cloned().collect()
     }
 
     /// Sets the number of starts from an image.
@@ -509,6 +569,12 @@ enum Missing {
 
 fn move_front(fronts: &mut Fronts, lane: &Lane, before: Option<Position>, after: Option<Position>) {
     if before == after {
+        // The sizes of the line's jobs may have changed.
+        if let Some(position) = after.filter(|_| !lane.size.is_plain())
+            && let Some(lines) = fronts.get_mut(&lane.class)
+        {
+            lines.touch(&position);
+        }
         return;
     }
     let lines = match fronts.get_mut(&lane.class) {

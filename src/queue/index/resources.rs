@@ -1,17 +1,24 @@
 //! The resources that live workers offer, and the parts that attempts hold.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::resources::{Needs, Resource, Resources, Size};
+use crate::jobs::resources::{Needs, Resource, Resources, Selection, Size};
 use crate::queue::digest::{Fold, Sum};
+use crate::queue::index::hardware::Hardware;
+use crate::queue::index::skyline::Point;
+use crate::queue::job::Job;
+use crate::queue::memo::Memo;
 use crate::types::{Fence, JobId, WorkerId};
 
 /// The size of one record for the purposes of the resident limit, apart from its resources.
 const RECORD_BYTES: u64 = 256;
+
+/// The size of the ready line and the indexes that one rounded size adds.
+const LINE_BYTES: u64 = 4096;
 
 /// What a running, detached or stopping attempt holds beyond its first slot. A job has at most one
 /// such attempt.
@@ -102,6 +109,7 @@ impl Held {
 pub(in crate::queue) enum ResourceRecord {
     Offer(WorkerId, Resources),
     Grant(Grant),
+    Selection(WorkerId, Selection),
 }
 
 /// All offers and grants.
@@ -114,6 +122,8 @@ pub(crate) struct Allocations {
     offers: OrdMap<WorkerId, Arc<Resources>>,
     grants: OrdMap<JobId, Arc<Grant>>,
     held: OrdMap<WorkerId, Arc<Held>>,
+    /// Dropped by [`Allocations::set_offer`], which is called whenever a process comes or goes.
+    hardware: Memo<Arc<OnceLock<Hardware>>>,
     bytes: u64,
     sum: Sum,
 }
@@ -128,7 +138,12 @@ impl Allocations {
         self.offers.iter().map(|(worker, offer)| (worker, &**offer))
     }
 
+    pub(in crate::queue) fn hardware(&self, compute: impl FnOnce() -> Hardware) -> &Hardware {
+        self.hardware.0.get_or_init(compute)
+    }
+
     pub(in crate::queue) fn set_offer(&mut self, worker: &WorkerId, offer: Resources) {
+        self.hardware = Memo::default();
         if let Some(former) = self.offers.remove(worker) {
             self.sum.take(record(Fold::new(b'O'), worker, &former));
             self.bytes -= weight(&former);
@@ -162,6 +177,17 @@ impl Allocations {
         let held = self.held.get(worker).map_or(&nothing, |held| held);
         let offered = self.offer_of(worker).into_iter().flat_map(Resources::iter);
         offered.map(|(name, resource)| (name.to_owned(), held.free(name, resource))).collect()
+    }
+
+    /// Returns the amounts of [`Allocations::free`], with this many slots.
+    pub(in crate::queue) fn room(&self, worker: &WorkerId, slots: u32) -> Room {
+        let mut room = Room::new(slots, self.offer_of(worker).unwrap_or(&Resources::NONE));
+        if let Some(held) = self.held.get(worker) {
+            for (name, amount) in &mut room.amounts {
+                *amount = amount.saturating_sub(held.amounts.get(name).copied().unwrap_or(0));
+            }
+        }
+        room
     }
 
     /// Chooses the resources for a job, unless the worker has too few.
@@ -217,23 +243,10 @@ impl Allocations {
     pub(in crate::queue) fn sum(&self) -> u128 {
         self.sum.value()
     }
-
-    pub(in crate::queue) fn records(&self) -> impl Iterator<Item = ResourceRecord> {
-        let offers =
-            self.offers().map(|(it, offer)| ResourceRecord::Offer(it.clone(), offer.clone()));
-        offers.chain(self.grants().cloned().map(ResourceRecord::Grant))
-    }
-
-    pub(in crate::queue) fn restore(&mut self, record: ResourceRecord) {
-        match record {
-            ResourceRecord::Offer(worker, offer) => self.set_offer(&worker, offer),
-            ResourceRecord::Grant(grant) => self.put(grant),
-        }
-    }
 }
 
 /// Slots and amounts that a worker has, in all or at the moment.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Room {
     pub(crate) slots: u32,
     amounts: Vec<(String, u64)>,
@@ -251,6 +264,16 @@ impl Room {
 
     pub(crate) fn fits(&self, size: &Size) -> bool {
         size.slots() <= self.slots && size.needs.iter().all(|(name, it)| it <= self.amount(name))
+    }
+
+    /// Like [`Room::fits`], for a point with the same names as `names`.
+    pub(in crate::queue) fn holds(&self, names: &Size, point: &Point) -> bool {
+        point.slots() <= u64::from(self.slots)
+            && point.needs(names).all(|(name, amount)| amount <= self.amount(name))
+    }
+
+    pub(in crate::queue) fn amounts(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.amounts.iter().map(|(name, amount)| (name.as_str(), *amount))
     }
 
     /// Subtracts as much of a size as there is.
@@ -272,30 +295,45 @@ impl Room {
     }
 }
 
-/// The number of unfinished jobs of each size that is not plain. No number is 0.
+/// The number of unfinished sized jobs, by the size of their lines. No number is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct Sizes(OrdMap<Size, u64>);
+pub(in crate::queue) struct Sizes {
+    exact: OrdMap<Size, u64>,
+    /// The jobs that share their lines with other sizes.
+    rounded: OrdMap<Size, u64>,
+}
 
 impl Sizes {
+    /// Returns the number of exact sizes.
     pub(in crate::queue) fn len(&self) -> usize {
-        self.0.len()
+        self.exact.len()
     }
 
     pub(in crate::queue) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.exact.is_empty() && self.rounded.is_empty()
     }
 
     pub(in crate::queue) fn contains(&self, size: &Size) -> bool {
-        self.0.contains_key(size)
+        self.exact.contains_key(size)
     }
 
-    pub(super) fn enter(&mut self, size: Size) {
-        *self.0.entry(size).or_default() += 1;
+    /// Only the resident limit bounds the number of rounded sizes, so they count toward it.
+    pub(super) fn bytes(&self) -> u64 {
+        self.rounded.len() as u64 * LINE_BYTES
     }
 
-    pub(super) fn leave(&mut self, size: Size) {
-        if let Some(count @ 2..) = self.0.remove(&size) {
-            self.0.insert(size, count - 1);
+    pub(super) fn count(&mut self, job: &Job, is_added: bool) {
+        if job.status.is_final() || job.size().is_plain() {
+            return;
+        }
+        let is_shared = job.constraints().line.is_shared;
+        let (all, size) =
+            (if is_shared { &mut self.rounded } else { &mut self.exact }, job.line_size());
+        match all.get_mut(&size) {
+            Some(count) if is_added => *count += 1,
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) => _ = all.remove(&size),
+            None => all.extend(is_added.then_some((size, 1_u64))),
         }
     }
 }

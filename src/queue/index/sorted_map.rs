@@ -6,8 +6,12 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::ops::Deref;
+use std::sync::OnceLock;
 
 use triomphe::Arc;
+
+use crate::queue::index::skyline::{Point, Points, Wanted};
 
 /// Maximum number of keys per leaf or children per branch. Wider nodes flatten the tree. Narrower
 /// nodes are cheaper to copy on the first write after a clone.
@@ -27,7 +31,7 @@ const HEIGHT_MAX: usize = 16;
 /// - A child's key is a lower bound of its subtree. The key of a first child is unused.
 #[derive(Clone)]
 pub struct Ordered<K, V> {
-    root: Arc<Node<K, V>>,
+    root: Link<K, V>,
     len: usize,
 }
 
@@ -37,7 +41,71 @@ enum Node<K, V> {
     Branch(Vec<Child<K, V>>),
 }
 
-type Child<K, V> = (K, Arc<Node<K, V>>);
+type Child<K, V> = (K, Link<K, V>);
+
+/// A node that several maps may share.
+#[derive(Clone)]
+struct Link<K, V>(Arc<Summarized<K, V>>);
+
+struct Summarized<K, V> {
+    node: Node<K, V>,
+    /// Computed by the first search that needs it, and dropped when the node changes.
+    skyline: OnceLock<Box<[Point]>>,
+}
+
+/// A node is copied only to be changed.
+impl<K: Clone, V: Clone> Clone for Summarized<K, V> {
+    fn clone(&self) -> Self {
+        Self { node: self.node.clone(), skyline: OnceLock::new() }
+    }
+}
+
+impl<K, V> Link<K, V> {
+    fn new(node: Node<K, V>) -> Self {
+        Self(Arc::new(Summarized { node, skyline: OnceLock::new() }))
+    }
+
+    fn make_mut(&mut self) -> &mut Node<K, V>
+    where
+        K: Clone,
+        V: Clone,
+    {
+        let own = Arc::make_mut(&mut self.0);
+        own.skyline.take();
+        &mut own.node
+    }
+
+    fn skyline<P: Points<K, V>>(&self, points: &P) -> &[Point] {
+        #[cfg(test)]
+        crate::queue::step_counter::count();
+        if let Some(known) = self.0.skyline.get() {
+            return known;
+        }
+        // Another thread may be at the same node, so no lock is held meanwhile.
+        let mut skyline = Vec::new();
+        let mut add = |point: &Point| {
+            P::SIDE.add(&mut skyline, *point);
+            false
+        };
+        match &self.0.node {
+            Node::Leaf(pairs) => {
+                pairs.iter().any(|(key, value)| points.any(key, value, &mut add));
+            }
+            Node::Branch(children) => {
+                children.iter().flat_map(|(_, child)| child.skyline(points)).any(add);
+            }
+        }
+        self.0.skyline.get_or_init(|| skyline.into())
+    }
+}
+
+impl<K, V> Deref for Link<K, V> {
+    type Target = Node<K, V>;
+
+    fn deref(&self) -> &Node<K, V> {
+        &self.0.node
+    }
+}
 
 /// The result of inserting into a node.
 enum Inserted<K, V> {
@@ -50,7 +118,7 @@ enum Inserted<K, V> {
 
 impl<K, V> Default for Ordered<K, V> {
     fn default() -> Self {
-        Self { root: Arc::new(Node::Leaf(Vec::new())), len: 0 }
+        Self { root: Link::new(Node::Leaf(Vec::new())), len: 0 }
     }
 }
 
@@ -99,12 +167,12 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     where
         K: Borrow<Q>,
     {
-        let mut node = Arc::make_mut(&mut self.root);
+        let mut node = Link::make_mut(&mut self.root);
         loop {
             match node {
                 Node::Branch(children) => {
                     let at = child_of(children, key);
-                    node = Arc::make_mut(&mut children.get_mut(at)?.1);
+                    node = Link::make_mut(&mut children.get_mut(at)?.1);
                 }
                 Node::Leaf(pairs) => {
                     let at = find(pairs, key).ok()?;
@@ -116,13 +184,13 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
 
     /// Returns the previous value, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        match Arc::make_mut(&mut self.root).insert(key, value, true) {
+        match Link::make_mut(&mut self.root).insert(key, value, true) {
             Inserted::Replaced(former) => return Some(former),
             Inserted::Added => {}
             Inserted::Split(key, node) => {
-                let left = Arc::clone(&self.root);
+                let left = self.root.clone();
                 let first = left.first_key().cloned().unwrap_or_else(|| key.clone());
-                self.root = Arc::new(Node::Branch(vec![(first, left), (key, Arc::new(node))]));
+                self.root = Link::new(Node::Branch(vec![(first, left), (key, Link::new(node))]));
             }
         }
         self.len += 1;
@@ -133,7 +201,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     where
         K: Borrow<Q>,
     {
-        let root = Arc::make_mut(&mut self.root);
+        let root = Link::make_mut(&mut self.root);
         let removed = root.remove(key)?;
         self.len -= 1;
         if let Node::Branch(children) = root
@@ -194,6 +262,16 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
         let (mut count, mut leaves) = (0, leaves_max);
         let is_all = self.root.count_below(key, &mut count, &mut leaves);
         (count, is_all)
+    }
+
+    /// Returns the skyline of all entries. This reads only the nodes that have changed.
+    pub(in crate::queue) fn skyline(&self, points: &impl Points<K, V>) -> &[Point] {
+        self.root.skyline(points)
+    }
+
+    /// Records that the points of an entry have changed.
+    pub(in crate::queue) fn touch(&mut self, key: &K) {
+        self.get_mut(key);
     }
 
     pub fn values(&self) -> impl Iterator<Item = &V> {
@@ -298,9 +376,9 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
                 let at = child_of(children, &key);
                 let is_last_child = is_last && at + 1 == children.len();
                 let (_, child) = children.get_mut(at).expect("a branch has a child");
-                match Arc::make_mut(child).insert(key, value, is_last_child) {
+                match Link::make_mut(child).insert(key, value, is_last_child) {
                     Inserted::Split(key, node) => {
-                        let right = put(children, at + 1, (key, Arc::new(node)), is_last);
+                        let right = put(children, at + 1, (key, Link::new(node)), is_last);
                         Inserted::of(right.map(Self::Branch))
                     }
                     done @ (Inserted::Replaced(_) | Inserted::Added) => done,
@@ -320,7 +398,7 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
             }
             Self::Branch(children) => {
                 let at = child_of(children, key);
-                let child = Arc::make_mut(&mut children.get_mut(at)?.1);
+                let child = Link::make_mut(&mut children.get_mut(at)?.1);
                 let removed = child.remove(key)?;
                 if child.len() == 0 {
                     children.remove(at);
@@ -344,7 +422,7 @@ fn join<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usize) {
     };
     let (first, right) = children.remove(left + 1);
     let (_, child) = children.get_mut(left).expect("the child has a left sibling");
-    match (Arc::make_mut(child), Arc::unwrap_or_clone(right)) {
+    match (Link::make_mut(child), Arc::unwrap_or_clone(right.0).node) {
         (Node::Leaf(pairs), Node::Leaf(more)) => pairs.extend(more),
         (Node::Branch(children), Node::Branch(mut more)) => {
             // The child now has a left sibling, so its key must be valid.
@@ -384,8 +462,50 @@ pub struct Iter<'a, K, V> {
 
 impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
     /// Iterates over sorted pairs that are stored outside a map.
-    pub(super) fn over(pairs: &'a [(K, V)]) -> Self {
+    pub(in crate::queue) fn over(pairs: &'a [(K, V)]) -> Self {
         Self { above: Vec::new(), leaf: pairs.iter() }
+    }
+
+    /// Returns the next key without consuming it.
+    pub(in crate::queue) fn peek(&mut self) -> Option<&'a K> {
+        loop {
+            if let Some((key, _)) = self.leaf.as_slice().first() {
+                return Some(key);
+            }
+            match self.above.last_mut()?.next() {
+                Some((_, child)) => self.descend(child, None::<&K>),
+                None => _ = self.above.pop(),
+            }
+        }
+    }
+
+    pub(in crate::queue) fn next_if(
+        &mut self,
+        condition: impl FnOnce(&K) -> bool,
+    ) -> Option<(&'a K, &'a V)> {
+        if condition(self.peek()?) { self.next() } else { None }
+    }
+
+    /// Skips the entries before the next one that has a wanted point. It enters a node only if the
+    /// node's skyline has such a point.
+    pub(in crate::queue) fn seek(&mut self, points: &impl Points<K, V>, wanted: &mut Wanted<'_>) {
+        loop {
+            while let Some((key, value)) = self.leaf.as_slice().first() {
+                #[cfg(test)]
+                crate::queue::step_counter::count();
+                if points.any(key, value, wanted) {
+                    return;
+                }
+                self.leaf.next();
+            }
+            let Some(siblings) = self.above.last_mut() else { return };
+            let found = siblings.find(|(_, it)| it.skyline(points).iter().any(&mut *wanted));
+            match found.map(|(_, child)| &child.0.node) {
+                Some(Node::Leaf(pairs)) => self.leaf = pairs.iter(),
+                Some(Node::Branch(children)) => self.above.push(children.iter()),
+                None => _ = self.above.pop(),
+            }
+        }
     }
 
     /// Descends to a node's first key. If `after` is set, finds the first key above `after`.
@@ -491,7 +611,7 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Down<'a, K, V> {
 impl<K: Ord + Clone, V: Clone + PartialEq> PartialEq for Ordered<K, V> {
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len
-            && (Arc::ptr_eq(&self.root, &other.root) || self.iter().eq(other.iter()))
+            && (Arc::ptr_eq(&self.root.0, &other.root.0) || self.iter().eq(other.iter()))
     }
 }
 

@@ -106,7 +106,7 @@ impl Job {
 
     pub(crate) fn is_suspect(&self) -> bool {
         let constraints = self.extra.as_ref().and_then(|extra| extra.constraints.as_deref());
-        constraints.is_some_and(|it| it.is_suspect)
+        constraints.is_some_and(|it| it.line.is_suspect)
     }
 
     fn suspicion(&self) -> (bool, usize) {
@@ -116,14 +116,16 @@ impl Job {
     /// Records a death that was [`Blame::Unclear`]. A suspect is excused only once, so that a job
     /// that does crash its workers fails in the end.
     pub(in crate::queue) fn note_unclear_death(&mut self) {
-        self.with_constraints(|it| (it.had_unclear_death, it.is_suspect) = (it.is_suspect, true));
+        self.with_constraints(|it| {
+            (it.had_unclear_death, it.line.is_suspect) = (it.line.is_suspect, true);
+        });
     }
 
     /// Marks a requeued job as a suspect if it has enough deaths. The mark stays until the job
     /// finishes.
     pub(in crate::queue) fn update_suspicion(&mut self) {
         if self.deaths().count() >= DEATHS_MIN {
-            self.with_constraints(|it| it.is_suspect = true);
+            self.with_constraints(|it| it.line.is_suspect = true);
         }
     }
 }

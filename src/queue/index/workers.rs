@@ -1,7 +1,7 @@
 //! The worker registry: workers, their jobs and their free slots.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use imbl::OrdMap;
 
@@ -9,13 +9,20 @@ use crate::jobs::access::TokenId;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Serves;
 use crate::jobs::options::Tags;
+use crate::jobs::resources::{Selection, Size};
 use crate::queue::digest::{Fold, Sum};
-use crate::queue::index::ready_lines::{Class, Work};
+use crate::queue::index::ready_lines::{Class, Lane, Reach, Work};
+use crate::queue::index::skyline::Point;
+use crate::queue::index::sorted_map::Ordered;
+use crate::queue::memo::Memo;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Fence, Incarnation, JobId, Millis, Tag, WorkerId};
+use crate::types::{Fence, Incarnation, JobId, Millis, QueueName, Tag, WorkerId};
 
 /// A worker's accounting overhead, excluding its queue names and tags.
 pub const WORKER_BYTES: u64 = 768;
+
+/// A selection's accounting overhead, excluding its queue names.
+const SELECTION_BYTES: u64 = 128;
 
 /// A worker's state. Lost and departed workers have no jobs until they register again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -175,6 +182,13 @@ fn assigned_record(id: &WorkerId, last_assigned: Fence) -> u128 {
     Fold::new(b'a').bytes(id.as_str().as_bytes()).fence(last_assigned).finish()
 }
 
+fn selection_record(id: &WorkerId, selection: &Selection) -> u128 {
+    let mut fold = Fold::new(b'Q');
+    fold.bytes(id.as_str().as_bytes()).u8(u8::from(selection.dedicated));
+    selection.queues.iter().for_each(|queue| _ = fold.bytes(queue.as_str().as_bytes()));
+    fold.finish()
+}
+
 /// How busy a worker is: a fraction, compared exactly.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
@@ -213,20 +227,29 @@ pub struct Place {
     pub worker: WorkerId,
 }
 
+/// A worker's free room, once the scheduler has computed it. See [`Registry::touch`].
+pub(in crate::queue) type CachedRoom = Memo<OnceLock<Point>>;
+
 /// All known workers.
 ///
 /// - `gone` contains exactly the lost and departed workers, ordered by time of loss or departure.
 /// - `free` holds the ranks of exactly the workers that are live, open and have a free slot.
 /// - `offers` counts the workers in `free` per kind of job. No count is 0.
 /// - `free_tags` counts the workers in `free` per tag. No count is 0.
+/// - `selections` has only live command workers, and no empty selection.
+/// - `free_selective` counts the workers in `free` that have a selection, and `free_queues` counts
+///   them per queue that they name. No count in the map is 0.
 /// - `tagged` has each live worker once for each of its tags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registry {
     workers: OrdMap<WorkerId, Arc<Worker>>,
     gone: OrdMap<(Millis, WorkerId), ()>,
-    free: OrdMap<Place, ()>,
+    free: Ordered<Place, CachedRoom>,
     offers: OrdMap<Work, u64>,
     free_tags: OrdMap<Tag, u64>,
+    selections: OrdMap<WorkerId, Arc<Selection>>,
+    free_selective: u64,
+    free_queues: OrdMap<QueueName, u64>,
     tagged: OrdMap<(Tag, Option<WorkerId>), ()>,
     slots_live: u64,
     bytes: u64,
@@ -277,7 +300,81 @@ impl Registry {
 
     /// Iterates over the free workers, best first.
     pub fn free(&self) -> impl Iterator<Item = &Place> {
-        self.free.keys()
+        self.free.iter().map(|(place, _)| place)
+    }
+
+    pub(in crate::queue) fn free_places(&self) -> &Ordered<Place, CachedRoom> {
+        &self.free
+    }
+
+    pub(in crate::queue) fn free_queues(&self) -> &OrdMap<QueueName, u64> {
+        &self.free_queues
+    }
+
+    /// Returns whether a free worker accepts every command.
+    pub(in crate::queue) fn has_unselective(&self) -> bool {
+        self.offers.get(&Work::Commands).is_some_and(|count| *count > self.free_selective)
+    }
+
+    #[inline]
+    pub(in crate::queue) fn selection(&self, id: &WorkerId) -> Option<&Selection> {
+        if self.selections.is_empty() { None } else { self.selections.get(id).map(|it| &**it) }
+    }
+
+    /// Iterates by worker.
+    pub(in crate::queue) fn selections(&self) -> impl Iterator<Item = (&WorkerId, &Selection)> {
+        self.selections.iter().map(|(id, selection)| (id, &**selection))
+    }
+
+    /// Returns whether a worker accepts jobs of this queue and class that need these resources, in
+    /// any amount. `None` is a queue that the worker does not name.
+    pub(in crate::queue) fn accepts(
+        &self,
+        worker: &Worker,
+        queue: Option<&QueueName>,
+        class: &Class,
+        size: &Size,
+    ) -> bool {
+        let selects = |Selection { queues, dedicated }: &Selection| {
+            (queues.is_empty() || queue.is_some_and(|queue| queues.contains(queue)))
+                && (!dedicated || class.asks_for_something(size))
+        };
+        worker.takes(class) && self.selection(&worker.id).is_none_or(selects)
+    }
+
+    pub(in crate::queue) fn accepts_lane(&self, worker: &Worker, lane: &Lane) -> bool {
+        self.accepts(worker, Some(&lane.queue), &lane.class, &lane.size)
+    }
+
+    pub(in crate::queue) fn reach(&self, worker: &Worker) -> Reach {
+        let is_dedicated = self.selection(&worker.id).is_some_and(|it| it.dedicated);
+        Reach { tags: worker.tags.clone(), is_dedicated }
+    }
+
+    /// Replaces a worker's selection.
+    pub(in crate::queue) fn select(&mut self, id: &WorkerId, selection: Selection) {
+        if selection.is_empty() && self.selection(id).is_none() {
+            return;
+        }
+        let free = self.workers.get(id).filter(|worker| worker.is_free()).cloned();
+        free.iter().for_each(|worker| self.withdraw_offer(worker));
+        if let Some(former) = self.selections.remove(id) {
+            self.sum.take(selection_record(id, &former));
+            self.bytes -= SELECTION_BYTES + former.memory() as u64;
+        }
+        if !selection.is_empty() {
+            self.sum.add(selection_record(id, &selection));
+            self.bytes += SELECTION_BYTES + selection.memory() as u64;
+            self.selections.insert(id.clone(), Arc::new(selection));
+        }
+        free.iter().for_each(|worker| self.offer(worker));
+    }
+
+    /// Drops a worker's cached room. Call this when the room grows, unless a job is released.
+    pub(in crate::queue) fn touch(&mut self, id: &WorkerId) {
+        if let Some(worker) = self.workers.get(id).filter(|worker| worker.is_free()) {
+            self.free.insert(worker.place(), Memo::default());
+        }
     }
 
     #[must_use]
@@ -314,7 +411,7 @@ impl Registry {
             self.gone.insert((worker.since_ms, worker.id.clone()), ());
         }
         if worker.is_free() {
-            self.free.insert(worker.place(), ());
+            self.free.insert(worker.place(), Memo::default());
             self.offer(&worker);
         }
         self.workers.insert(worker.id.clone(), Arc::new(worker));
@@ -385,7 +482,7 @@ impl Registry {
         match (before, worker.is_free()) {
             (Some(before), true) => {
                 free.remove(&before);
-                free.insert(worker.place(), ());
+                free.insert(worker.place(), Memo::default());
             }
             (Some(before), false) => {
                 free.remove(&before);
@@ -393,7 +490,7 @@ impl Registry {
                 self.withdraw_offer(&worker);
             }
             (None, true) => {
-                free.insert(worker.place(), ());
+                free.insert(worker.place(), Memo::default());
                 let worker = Arc::clone(slot);
                 self.offer(&worker);
             }
@@ -408,6 +505,12 @@ impl Registry {
         for tag in worker.tags.as_slice() {
             *self.free_tags.entry(tag.clone()).or_default() += 1;
         }
+        if let Some(selection) = self.selections.get(&worker.id) {
+            self.free_selective += 1;
+            for queue in &selection.queues {
+                *self.free_queues.entry(queue.clone()).or_default() += 1;
+            }
+        }
     }
 
     fn withdraw_offer(&mut self, worker: &Worker) {
@@ -416,6 +519,10 @@ impl Registry {
         }
         for tag in worker.tags.as_slice() {
             decrement_count(&mut self.free_tags, tag);
+        }
+        if let Some(selection) = self.selections.get(&worker.id) {
+            self.free_selective -= 1;
+            selection.queues.iter().for_each(|it| decrement_count(&mut self.free_queues, it));
         }
     }
 }

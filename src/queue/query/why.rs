@@ -142,7 +142,8 @@ impl Machine {
         let (live, closed): (Vec<_>, Vec<_>) = all.partition(|it| it.intake.is_open());
         let serving: Vec<&Worker> =
             live.into_iter().map(|worker| &**worker).filter(|it| it.takes(&work)).collect();
-        let suits = |worker: &Worker| worker.takes(&class) && self.is_large_enough(worker, &size);
+        let suits =
+            |worker: &Worker| self.serves(worker, job) && self.is_large_enough(worker, &size);
         let fitting = serving.iter().filter(|it| suits(it)).count();
         let closed = closed.iter().filter(|it| suits(it)).count() as u64;
         if fitting == 0 && closed > 0 {
@@ -160,7 +161,10 @@ impl Machine {
             let reason = JobReason::NoWorkerWithTags { tags: class.tags, missing, workers };
             return Offer::None(reason);
         }
-        fitting.retain(|worker| self.is_large_enough(worker, &size));
+        if let Some(reason) = self.not_selected(job, &fitting) {
+            return Offer::None(reason);
+        }
+        fitting.retain(|worker| suits(worker));
         if let Some(reason) = fitting.is_empty().then(|| self.too_large(job)).flatten() {
             return Offer::None(reason);
         }

@@ -98,7 +98,9 @@ impl<'a> Rivals<'a> {
         let live =
             machine.registry.iter().map(|it| &**it).filter(|it| it.state == WorkerState::Live);
         let is_shared = |it: &&Worker| {
-            shortage.queue_limit || shortage.queue_rate || shortage.workers && it.takes(&own.class)
+            shortage.queue_limit
+                || shortage.queue_rate
+                || shortage.workers && machine.registry.accepts_lane(it, own)
         };
         let served = BTreeMap::from([(own.class.clone(), true)]);
         Self { own, workers: live.filter(is_shared).take(WORKERS_MAX).collect(), served }

@@ -9,39 +9,89 @@ use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Reservation, reservations};
+use crate::types::{QueueName, WorkerId};
 
 /// Maximum number of declared resources that a message lists.
 const NAMED_MAX: usize = 8;
 
-impl Machine {
-    /// Iterates over the live workers that serve a class.
-    fn serving<'a>(&'a self, class: &'a Class) -> impl Iterator<Item = &'a Worker> {
-        let all = self.registry.iter().map(|worker| &**worker);
-        all.filter(move |it| it.state == WorkerState::Live && it.takes(class))
-    }
+/// Maximum number of lines in which [`Machine::first_misfit`] looks, and of jobs in each.
+const MISFIT_LINES_MAX: usize = 256;
+const MISFIT_JOBS_MAX: usize = 16;
 
-    /// Says why no live worker could run a job of this class and size, even if it were idle.
-    pub(crate) fn explain_no_fit(&self, class: &Class, size: &Size) -> Option<String> {
-        if size.is_plain() || self.serving(class).any(|it| self.is_large_enough(it, size)) {
+impl Machine {
+    /// Returns a ready job that no live worker could run even if it were idle, and the reason. Only
+    /// the fronts of the lines are examined, which is where such jobs end up.
+    pub(crate) fn first_misfit(&self) -> Option<(&Job, String)> {
+        if self.indexes.sizes().is_empty() {
             return None;
         }
-        let rooms: Vec<Room> = self.serving(class).map(|it| self.capacity(it)).collect();
+        let sized = self.indexes.lines().iter().filter(|(lane, _)| !lane.size.is_plain());
+        let fronts = sized.take(MISFIT_LINES_MAX).flat_map(|(_, line)| {
+            let grouped = line.groups().values().map(|front| &front.job).take(MISFIT_JOBS_MAX);
+            line.jobs().values().take(MISFIT_JOBS_MAX).chain(grouped)
+        });
+        let has_model = |job: &Job| {
+            let (class, size) = (job.class(), job.size());
+            let models = self.hardware().models();
+            let models =
+                models.filter(|(capacity, it)| capacity.fits(&size) && it.may_take(&class));
+            let mut workers = models.flat_map(|(_, model)| &model.workers);
+            workers.any(|id| self.worker(id).is_some_and(|worker| self.serves(worker, job)))
+        };
+        let job = fronts.filter_map(|id| self.job(*id)).find(|job| !has_model(job))?;
+        Some((&**job, self.explain_no_fit(&job.queue, &job.class(), &job.size())?))
+    }
+
+    /// Says why no live worker could run a job of this queue, class and size, even if it were idle.
+    /// For a plain size, only the workers' selections count as a reason.
+    pub(crate) fn explain_no_fit(
+        &self,
+        queue: &QueueName,
+        class: &Class,
+        size: &Size,
+    ) -> Option<String> {
+        if size.is_plain() && self.registry.selections().next().is_none() {
+            return None;
+        }
+        let all = self.registry.iter().map(|worker| &**worker);
+        let mut serving = Vec::new();
+        let mut selective = Vec::new();
+        for worker in all.filter(|it| it.state == WorkerState::Live && it.takes(class)) {
+            match (
+                self.registry.accepts(worker, Some(queue), class, size),
+                self.is_large_enough(worker, size),
+            ) {
+                (true, true) => return None,
+                (true, false) => serving.push(worker),
+                (false, true) => selective.push(worker),
+                (false, false) => {}
+            }
+        }
+        if let Some(worker) = selective.first() {
+            return Some(self.explain_selection(queue, worker, selective.len() - 1));
+        }
+        if size.is_plain() {
+            return None;
+        }
+        let rooms: Vec<Room> = serving.iter().map(|it| self.capacity(it)).collect();
         let slots = rooms.iter().map(|room| room.slots).max();
         let lacking = size.needs.iter().find_map(|(name, needed)| {
             match rooms.iter().map(|room| room.amount(name)).max().unwrap_or_default() {
-                0 => Some(format!("none declares the resource `{name}`{}", self.declared(class))),
+                0 => {
+                    Some(format!("none declares the resource `{name}`{}", self.declared(&serving)))
+                }
                 most if most < needed => {
                     Some(format!("the largest has {name}={}", format_amount(name, most)))
                 }
                 _ => None,
             }
         });
-        let is_old = |it: &Worker| it.slots >= size.slots() && !self.supports_leases(&it.id);
+        let is_old = |it: &&Worker| it.slots >= size.slots() && !self.supports_leases(&it.id);
         let why = match (slots, lacking) {
             (None, _) => "none serves its queue and tags".into(),
             (Some(_), Some(lacking)) => lacking,
             (Some(most), None) if most >= size.slots() => "none has all of it".into(),
-            (Some(_), None) if self.serving(class).any(is_old) => {
+            (Some(_), None) if serving.iter().any(is_old) => {
                 "the workers that are large enough run an older version; upgrade them".into()
             }
             (Some(most), None) => format!("the largest has {most}"),
@@ -49,9 +99,38 @@ impl Machine {
         Some(format!("no live worker has {size}: {why}"))
     }
 
-    /// Lists the resources of the workers that serve a class, which reveals a misspelled name.
-    fn declared(&self, class: &Class) -> String {
-        let offers = self.serving(class).filter_map(|it| self.allocations.offer_of(&it.id));
+    /// Says why a worker that could run a job of `queue` does not. The caller's token may be
+    /// limited to that queue, so the worker's queues are not named.
+    fn explain_selection(&self, queue: &QueueName, worker: &Worker, others: usize) -> String {
+        let queues = self.selection_of(&worker.id).queues;
+        let why = match queues.is_empty() || queues.contains(queue) {
+            true => "runs only jobs that ask for its tags or resources (--dedicated)".into(),
+            false => format!("does not serve queue '{queue}' (--queue)"),
+        };
+        let more = match others {
+            0 => String::new(),
+            _ => format!(", and {others} more are also kept for other jobs"),
+        };
+        format!("no live worker accepts the job: worker {} {why}{more}", worker.id)
+    }
+
+    /// Returns a reason if the workers that could run a job are kept for other jobs.
+    pub(super) fn not_selected(&self, job: &Job, workers: &[&Worker]) -> Option<JobReason> {
+        let size = job.size();
+        let mut able = workers.iter().filter(|it| self.is_large_enough(it, &size)).peekable();
+        let first = *able.peek()?;
+        if able.clone().any(|it| self.serves(it, job)) {
+            return None;
+        }
+        let workers = able.count();
+        let why = self.explain_selection(&job.queue, first, workers - 1);
+        let text = format!("It waits for another worker, because {why}.");
+        Some(JobReason::NotSelected { text, workers: workers as u64 })
+    }
+
+    /// Lists the resources of some workers, which reveals a misspelled name.
+    fn declared(&self, workers: &[&Worker]) -> String {
+        let offers = workers.iter().filter_map(|it| self.allocations.offer_of(&it.id));
         let names = offers.flat_map(Resources::iter).map(|(name, _)| name).collect_set();
         let names: Vec<_> = names.into_iter().take(NAMED_MAX).collect();
         if names.is_empty() { String::new() } else { format!(" (only {})", names.join(", ")) }
@@ -60,9 +139,11 @@ impl Machine {
     /// Returns a reason if a job is too large for all of the workers that serve it.
     pub(super) fn too_large(&self, job: &Job) -> Option<JobReason> {
         let class = job.class();
-        let misfit = self.explain_no_fit(&class, &job.size())?;
+        let misfit = self.explain_no_fit(&job.queue, &class, &job.size())?;
+        let serving =
+            self.registry.iter().filter(|it| it.state == WorkerState::Live && it.takes(&class));
         let text = format!("It waits for a larger worker, because {misfit}.");
-        Some(JobReason::TooLarge { text, workers: self.serving(&class).count() as u64 })
+        Some(JobReason::TooLarge { text, workers: serving.count() as u64 })
     }
 
     /// Returns a reason if other jobs hold what a sized job needs.
@@ -94,17 +175,22 @@ impl Machine {
             return None;
         }
         let (all, is_waiting) = reservations(self, job.id);
-        if let Some(Reservation { worker, .. }) = all.iter().find(|it| it.job == job.id) {
-            let text = format!(
+        let mut own = all.iter().filter(|it| it.job == job.id).map(|it| &it.worker);
+        if let Some(worker) = own.next() {
+            let mut text = format!(
                 "Worker {worker} is reserved for it: later jobs get only what this job leaves over."
             );
+            let others: Vec<&str> = own.map(WorkerId::as_str).collect();
+            if !others.is_empty() {
+                text += &format!(" Its jobs run long, so also reserved: {}.", others.join(", "));
+            }
             return Some(JobReason::HasReservation { text, worker: worker.clone() });
         }
-        let (class, size) = (job.class(), job.size());
+        let size = job.size();
         let has_room = |it: &&Reservation| {
             self.registry
                 .get(&it.worker)
-                .is_some_and(|it| it.takes(&class) && self.has_room(it, &size))
+                .is_some_and(|it| self.serves(it, job) && self.has_room(it, &size))
         };
         let shares_limit = |it: &&Reservation| {
             let rules = self.rules(&job.queue);

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use crate::jobs::reason::{JobReason, count};
-use crate::queue::index::ready_lines::{Lane, Position};
+use crate::jobs::resources::Size;
+use crate::queue::index::ready_lines::{Class, Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::LastSlots;
-use crate::types::Level;
+use crate::types::{Level, QueueName};
 
 /// Maximum number of jobs that one reason names.
 pub(super) const NAMED_MAX: usize = 3;
@@ -73,13 +74,12 @@ impl Machine {
         if !(shortage.workers || shortage.queue_limit || shortage.group_limit) {
             return None;
         }
-        let class = job.class();
         let (mut total, mut named) = (0, Vec::new());
         for (worker, holder) in self.running_jobs() {
             let awaited = holder.constraints().awaits_job.and_then(|id| self.jobs.get(&id));
             let Some(awaited) = awaited.filter(|it| !it.status.is_final()) else { continue };
             let is_sibling = holder.queue == job.queue;
-            let holds_slot = shortage.workers && worker.takes(&class)
+            let holds_slot = shortage.workers && self.serves(worker, job)
                 || shortage.queue_limit && is_sibling
                 || shortage.group_limit && is_sibling && holder.group() == job.group();
             total += u64::from(holds_slot);
@@ -149,15 +149,21 @@ impl Machine {
     /// whether the count is complete.
     fn queues_ahead(&self, lane: &Lane, front: Position) -> (u64, bool) {
         let live = self.registry.iter().filter(|it| it.state == WorkerState::Live);
-        let workers: Vec<_> = live.filter(|it| it.takes(&lane.class)).take(EXAMINED_MAX).collect();
+        let workers: Vec<_> =
+            live.filter(|it| self.registry.accepts_lane(it, lane)).take(EXAMINED_MAX).collect();
         let fronts = self.indexes.fronts();
         let shared = fronts.iter().take(EXAMINED_MAX);
         let shared = shared.filter(|(class, _)| workers.iter().any(|it| it.takes(class)));
-        let lines =
-            shared.flat_map(|(_, lines)| lines.iter().take_while(move |(it, _)| **it < front));
-        let lines: Vec<_> = lines.map(|(_, queue)| queue).take(EXAMINED_MAX).collect();
+        let lines = shared.flat_map(|(class, lines)| {
+            lines.iter().take_while(move |(it, _)| **it < front).map(move |(_, it)| (class, it))
+        });
+        let lines: Vec<_> = lines.take(EXAMINED_MAX).collect();
         let is_all = workers.len().max(fronts.len()).max(lines.len()) < EXAMINED_MAX;
-        let queues: BTreeSet<_> = lines.into_iter().filter(|queue| **queue != lane.queue).collect();
+        let is_rival = |&(class, queue): &(&Class, &QueueName)| {
+            let accepts = |it| self.registry.accepts(it, Some(queue), class, &Size::PLAIN);
+            *queue != lane.queue && workers.iter().map(|it| &***it).any(accepts)
+        };
+        let queues: BTreeSet<_> = lines.into_iter().filter(is_rival).map(|(_, it)| it).collect();
         (queues.len() as u64, is_all)
     }
 }

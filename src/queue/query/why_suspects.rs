@@ -14,11 +14,11 @@ impl Machine {
         if !job.is_suspect() {
             return None;
         }
-        let (class, size) = (job.class(), job.size());
+        let size = job.size();
         let suitable = self.registry.iter().filter(|it| {
             it.state == WorkerState::Live
                 && it.intake.is_open()
-                && it.takes(&class)
+                && self.serves(it, job)
                 && self.is_large_enough(it, &size)
                 && !self.is_worker_draining(&it.id)
         });

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::jobs::resources::Size;
 use crate::queue::index::group_lines::GroupLine;
 use crate::queue::index::groups::{Group, OFFERS_MAX};
 use crate::queue::index::ready_lines::Lane;
@@ -35,9 +36,13 @@ impl Machine {
     pub(crate) fn reservation_wake_ms(&self) -> Option<Millis> {
         let may_reserve = self.level() >= Level::RESILIENCE
             && self.indexes.totals().running > 0
-            && self.indexes.lines().len() > 1
+            && (self.indexes.lines().len() > 1 || self.has_sized_lines())
             && !self.registry.offers().is_empty();
         may_reserve.then(|| Millis(self.now().0.saturating_add(RECHECK_MS)))
+    }
+
+    fn has_sized_lines(&self) -> bool {
+        self.indexes.lines().get_min().is_some_and(|(lane, _)| !lane.size.is_plain())
     }
 }
 
@@ -69,12 +74,14 @@ impl<'a> LastSlots<'a> {
         let own = group.lines().get(lane)?.offer()?.position;
         let lanes = group.lines().iter().take(OFFERS_MAX).map(GroupLine::lane);
         let lines = self.machine.indexes.lines();
-        lanes.filter(|other| needs_other_workers(other, lane)).find_map(|other| {
+        lanes.filter(|other| *other != lane).find_map(|other| {
             let (position, front) = lines.get(other)?.groups().get_min()?;
             let is_first = group.lines().get(other)?.offer()?.job == front.job;
             let is_urgent =
                 *position < own && (position.rank, position.sequence) < (own.rank, own.sequence);
-            (is_first && is_urgent && self.reserves(other, Some(&front.group))).then_some(front.job)
+            let group = Some(&front.group);
+            (is_first && is_urgent && self.reserves(other, group, front.job, lane))
+                .then_some(front.job)
         })
     }
 
@@ -85,23 +92,35 @@ impl<'a> LastSlots<'a> {
             return None;
         }
         let lines = self.machine.indexes.ready().lines_of(&lane.queue).take(OFFERS_MAX);
-        let (_, line) = lines
-            .take_while(|(other, _)| other.rank < lane.rank)
-            .find(|(other, _)| needs_other_workers(other, lane) && self.reserves(other, None))?;
-        let ungrouped = line.jobs().get_min().map(|(_, job)| *job);
-        ungrouped.or_else(|| line.groups().get_min().map(|(_, front)| front.job))
+        lines.take_while(|(other, _)| other.rank < lane.rank).find_map(|(other, line)| {
+            let ungrouped = line.jobs().get_min().map(|(_, job)| *job);
+            let job = ungrouped.or_else(|| line.groups().get_min().map(|(_, front)| front.job))?;
+            self.reserves(other, None, job, lane).then_some(job)
+        })
     }
 
-    fn reserves(&mut self, lane: &'a Lane, group: Option<&'a GroupName>) -> bool {
+    /// Returns whether `job`, the first of its lane, keeps the last slot from the jobs of `rival`.
+    fn reserves(
+        &mut self,
+        lane: &'a Lane,
+        group: Option<&'a GroupName>,
+        job: JobId,
+        rival: &Lane,
+    ) -> bool {
+        let job = Some(job).filter(|_| !lane.size.is_plain()).and_then(|id| self.machine.job(id));
+        let size = job.map_or(Size::PLAIN, |job| job.size());
+        if !needs_other_workers(lane, &size, rival) {
+            return false;
+        }
         let known = self.known.get(&(lane, group)).copied();
-        let reserves = known.unwrap_or_else(|| self.needs_reserved_slot(lane, group));
+        let reserves = known.unwrap_or_else(|| self.needs_reserved_slot(lane, &size, group));
         self.known.insert((lane, group), reserves);
         reserves
     }
 
     /// Returns whether a reserved slot is both necessary and sufficient to start a job of `lane`.
-    fn needs_reserved_slot(&self, lane: &Lane, group: Option<&GroupName>) -> bool {
-        let workers = self.workers_for(lane);
+    fn needs_reserved_slot(&self, lane: &Lane, size: &Size, group: Option<&GroupName>) -> bool {
+        let workers = self.workers_for(lane, size);
         // When such a job ends, it frees both slots at once.
         let shares_limit =
             |job: &Job| job.queue == lane.queue && (group.is_none() || job.group() == group);
@@ -110,7 +129,7 @@ impl<'a> LastSlots<'a> {
     }
 
     /// Returns the workers that would take a job of `lane` if they had a free slot.
-    fn workers_for<'b>(&'b self, lane: &'b Lane) -> Vec<&'b Worker> {
+    fn workers_for<'b>(&'b self, lane: &'b Lane, size: &Size) -> Vec<&'b Worker> {
         let registry = &self.machine.registry;
         let workers: Box<dyn Iterator<Item = _>> = match lane.class.tags.as_slice().first() {
             Some(tag) => Box::new(registry.with_tag(tag)),
@@ -119,8 +138,8 @@ impl<'a> LastSlots<'a> {
         let is_suitable = |worker: &&Worker| {
             worker.state == WorkerState::Live
                 && worker.intake.is_open()
-                && worker.takes(&lane.class)
-                && self.machine.is_large_enough(worker, &lane.size)
+                && registry.accepts_lane(worker, lane)
+                && self.machine.is_large_enough(worker, size)
                 && (!lane.is_suspect || self.machine.indexes.suspects().on(worker).is_none())
                 && !self.machine.is_worker_draining(&worker.id)
                 && (self.alive)(&worker.id, worker.incarnation)
@@ -148,15 +167,18 @@ impl<'a> LastSlots<'a> {
     /// Returns whether a worker's next slot goes to a higher priority than that of `lane`.
     fn has_higher_priority(&self, worker: &Worker, lane: &Lane) -> bool {
         self.machine.indexes.fronts().iter().take(EXAMINED_MAX).any(|(class, lines)| {
-            lines.get_min().is_some_and(|(first, _)| first.rank < lane.rank) && worker.takes(class)
+            lines.get_min().is_some_and(|(first, queue)| {
+                first.rank < lane.rank
+                    && self.machine.registry.accepts(worker, Some(queue), class, &Size::PLAIN)
+            })
         })
     }
 }
 
-/// Returns whether a worker for `lane` may be unsuitable for `urgent`.
-fn needs_other_workers(urgent: &Lane, lane: &Lane) -> bool {
+/// Returns whether a worker for `lane` may be unsuitable for a job of `urgent` with this size.
+fn needs_other_workers(urgent: &Lane, size: &Size, lane: &Lane) -> bool {
     urgent.class.work != lane.class.work
         || !urgent.class.tags.are_among(&lane.class.tags)
         || urgent.is_suspect && !lane.is_suspect
-        || !lane.size.covers(&urgent.size)
+        || !lane.size.covers(size)
 }

@@ -1,33 +1,42 @@
-//! Assigns jobs to workers. The scheduler is a pure function that the leader calls.
+//! Assigns jobs to workers. The leader runs a *round* of the scheduler when something has changed.
 
 mod backlog;
+mod candidates;
 mod last_slot;
+mod memory;
+mod open_line;
+mod points;
 mod proposed;
 mod quota;
+mod reservations;
+mod round;
 mod workers;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::ops::Bound;
-
+use crate::collections;
 use crate::jobs::command::Pair;
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::PRIORITY_MAX;
 use crate::jobs::resources::Size;
-use crate::queue::index::ready_lines::{Class, Fronts, Lane, Line, Position, Work};
-use crate::queue::index::sorted_map::Iter;
-use crate::queue::index::worker_classes::offered;
+use crate::queue::index::ready_lines::{Class, Work};
+use crate::queue::index::skyline::Point;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::backlog::{Backlog, Key, Recency};
-use crate::queue::scheduler::quota::Quota;
-use crate::queue::scheduler::workers::{Demand, Workers};
+use crate::queue::scheduler::candidates::Demand;
+use crate::queue::scheduler::round::Round;
+use crate::queue::scheduler::workers::Workers;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, JobId, QueueName, WorkerId};
+use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, JobId, WorkerId};
 
 pub(in crate::queue) use crate::queue::scheduler::last_slot::LastSlots;
+pub(crate) use crate::queue::scheduler::memory::Memory;
 pub use crate::queue::scheduler::proposed::Proposed;
+pub(crate) use crate::queue::scheduler::reservations::{PATIENCE_MS, Reservation};
 
 static PLAIN: Size = Size::PLAIN;
+
+/// What the scheduler does for the job whose turn it is.
+enum Choice {
+    Start(Pair),
+    Reserve,
+}
 
 /// Chooses workers for at most `max` pending jobs. The result always fits in one entry.
 ///
@@ -44,8 +53,8 @@ static PLAIN: Size = Size::PLAIN;
 /// A round without ready jobs or free slots costs a few index lookups. Otherwise each proposed job
 /// costs about one lookup, as does each class that a worker can accept now. Each new assignment
 /// costs a few lookups. Workers, queues and groups are examined lazily, in order. Blocked groups,
-/// and jobs that no free worker can run, cost nothing. Waiting suspects cost one lookup for each
-/// free worker that already has a suspect, and each size of waiting jobs one for each free worker.
+/// and jobs that no free worker can run, cost nothing, whatever their sizes. Waiting suspects cost
+/// one lookup for each free worker that already has a suspect.
 #[must_use]
 pub fn schedule(
     machine: &Machine,
@@ -53,71 +62,54 @@ pub fn schedule(
     proposed: &Proposed,
     max: usize,
 ) -> Vec<Pair> {
+    schedule_with(machine, alive, proposed, &mut Memory::default(), max)
+}
+
+/// Like [`schedule`], for a leader that remembers its earlier rounds.
+pub(crate) fn schedule_with(
+    machine: &Machine,
+    alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
+    proposed: &Proposed,
+    memory: &mut Memory,
+    max: usize,
+) -> Vec<Pair> {
     let most = max.min(usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX));
     let mut pairs = Vec::new();
-    let ready = machine.indexes.ready();
-    let has_no_jobs =
-        ready.fronts().is_empty() && ready.other_fronts().is_empty() && ready.wide().is_empty();
-    if has_no_jobs || machine.registry.offers().is_empty() {
+    if machine.indexes.lines().is_empty() || machine.registry.offers().is_empty() {
         return pairs;
     }
-    let mut run = Round::new(machine, alive, proposed);
+    let mut round = Round::new(machine, alive, proposed, memory, &[]);
     while pairs.len() < most {
-        match run.next_choice() {
+        match round.next_choice() {
             Some(Choice::Start(pair)) => pairs.push(pair),
-            Some(Choice::Reserve(_)) => {}
+            Some(Choice::Reserve) => {}
             None => break,
         }
     }
     pairs
 }
 
-/// What the scheduler does for the job whose turn it is.
-enum Choice {
-    Start(Pair),
-    Reserve(Reservation),
-}
-
-/// A worker that is kept for a sized job until the job fits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Reservation {
-    pub(crate) job: JobId,
-    pub(crate) worker: WorkerId,
-}
-
 /// Returns the reservations of a round in which every worker is alive, and whether `job` is still
 /// waiting after that round.
 pub(crate) fn reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, bool) {
     let is_alive = |worker: &WorkerId, _| !machine.is_worker_draining(worker);
-    let proposed = Proposed::default();
-    let mut round = Round::new(machine, &is_alive, &proposed);
-    let (mut all, mut is_waiting) = (Vec::new(), true);
+    let (proposed, mut memory) = (Proposed::default(), Memory::default());
+    let mut round = Round::new(machine, &is_alive, &proposed, &mut memory, &[]);
+    let mut is_waiting = true;
     for _ in 0..ASSIGNMENTS_PER_ENTRY_MAX {
         match round.next_choice() {
             Some(Choice::Start(pair)) => is_waiting &= pair.job != job,
-            Some(Choice::Reserve(reservation)) => all.push(reservation),
+            Some(Choice::Reserve) => {}
             None => break,
         }
     }
+    let all = round.into_workers().reservations().to_vec();
     (all, is_waiting)
-}
-
-/// Returns whether a waiting job could have reserved a worker.
-fn may_be_reserved(machine: &Machine, worker: &WorkerId) -> bool {
-    if machine.indexes.sizes().is_empty() || is_planted(Bug::PlaceIgnoresReservation) {
-        return false;
-    }
-    let ready = machine.indexes.ready();
-    let mut sizes = ready.other_fronts().keys().map(|(_, size)| size).filter(|it| !it.is_plain());
-    !ready.wide().is_empty()
-        || machine
-            .worker(worker)
-            .is_some_and(|it| sizes.any(|size| machine.is_large_enough(it, size)))
 }
 
 /// Chooses workers for jobs whose submit has not been applied yet. Returns `None` unless every job
 /// gets a worker. To avoid overtaking waiting jobs, the jobs must have no options, and their queues
-/// must have no rules or waiting jobs. No worker must be large enough for a waiting sized job.
+/// must have no rules or waiting jobs. They get only what reservations leave over.
 #[must_use]
 pub fn place(
     machine: &Machine,
@@ -125,13 +117,23 @@ pub fn place(
     proposed: &Proposed,
     jobs: &[NewJob],
 ) -> Option<Vec<Pair>> {
+    place_with(machine, alive, proposed, &mut Memory::default(), jobs)
+}
+
+/// Like [`place`], for a leader that remembers its earlier rounds.
+pub(crate) fn place_with(
+    machine: &Machine,
+    alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
+    proposed: &Proposed,
+    memory: &mut Memory,
+    jobs: &[NewJob],
+) -> Option<Vec<Pair>> {
     let offers = machine.registry.offers();
     let most = usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX);
     if offers.is_empty() || jobs.len() > most {
         return None;
     }
-    let mut classes: Vec<Class> = Vec::new();
-    let mut of_jobs = Vec::with_capacity(jobs.len());
+    let mut classes = Vec::with_capacity(jobs.len());
     for job in jobs {
         let queue = machine.indexes.queues().get(&job.queue);
         let is_free = queue.is_none_or(|it| it.rules.is_none() && it.counts.waiting() == 0);
@@ -144,194 +146,41 @@ pub fn place(
         if !is_new || job.options.is_some() || !is_free || !offers.contains_key(&work) {
             return None;
         }
-        let known = classes.iter().position(|class| class.work == work);
-        of_jobs.push(known.unwrap_or(classes.len()));
-        if known.is_none() {
-            classes.push(Class::untagged(work));
+        classes.push(Class::untagged(work));
+    }
+    let of_jobs = jobs.iter().zip(&classes).map(|(job, class)| {
+        // A new job is never a suspect.
+        Demand { is_suspect: false, size: &PLAIN, class, queue: None }.in_queue(machine, &job.queue)
+    });
+    let mut demands: Vec<Demand<'_>> = Vec::new();
+    for demand in of_jobs.clone() {
+        if !demands.contains(&demand) {
+            demands.push(demand);
         }
     }
-    // A new job is never a suspect.
-    let demands = classes.iter().map(|class| Demand { is_suspect: false, size: &PLAIN, class });
-    let mut workers = Workers::new(machine, alive, proposed, demands);
-    let pair = |(job, pool): (&NewJob, usize)| {
-        let worker = workers.best(pool).filter(|it| !may_be_reserved(machine, it))?;
-        let (incarnation, _) = workers.take_slot(pool, &worker)?;
-        Some(Pair { job: job.id, worker, incarnation })
+    collections::sort_by(&mut demands, Ord::cmp);
+    let has_sizes = !machine.indexes.sizes().is_empty();
+    let mut workers = if has_sizes && !is_planted(Bug::PlaceIgnoresReservation) {
+        let mut round = Round::new(machine, alive, proposed, memory, &demands);
+        while let Some(choice) = round.next_choice() {
+            if matches!(choice, Choice::Start(_)) {
+                return None;
+            }
+        }
+        round.into_workers()
+    } else {
+        Workers::new(machine, alive, proposed, memory, demands.into_iter())
     };
-    jobs.iter().zip(of_jobs).map(pair).collect()
-}
-
-/// A candidate for the next start.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Head<'a> {
-    /// An unopened line of the class with this pool.
-    Front(usize, &'a QueueName),
-    /// An opened backlog.
-    Open(&'a QueueName),
-}
-
-/// A queue that this round has examined.
-struct OpenQueue<'a> {
-    quota: Quota<'a>,
-    /// The backlogs that were opened, each with its rank.
-    backlogs: Vec<(u8, Backlog<'a>)>,
-}
-
-/// One run of the scheduler.
-struct Round<'a> {
-    machine: &'a Machine,
-    alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
-    proposed: &'a Proposed,
-    workers: Workers<'a>,
-    /// The unexamined lines of each pool, in turn order. Wide queues are opened at the start.
-    fronts: Vec<Option<Iter<'a, Position, QueueName>>>,
-    queues: BTreeMap<&'a QueueName, OpenQueue<'a>>,
-    /// The candidates, by rank and key. There is one for each open backlog, and one for each pool
-    /// that has unexamined lines. A backlog's key is a lower bound until it is refreshed.
-    heads: BinaryHeap<Reverse<((u8, Key), Head<'a>)>>,
-}
-
-impl<'a> Round<'a> {
-    /// Starts a round over all ready jobs.
-    fn new(
-        machine: &'a Machine,
-        alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
-        proposed: &'a Proposed,
-    ) -> Self {
-        let demands_of = |fronts: &'a Fronts, is_suspect: bool, size: &'a Size| {
-            offered(&machine.registry, |from| {
-                let (class, lines) = fronts.range::<_, Class>((from, Bound::Unbounded)).next()?;
-                Some((class, Some(lines)))
-            })
-            .into_iter()
-            .map(move |(class, lines)| (Demand { is_suspect, size, class }, lines))
-        };
-        let ready = machine.indexes.ready();
-        let may_fit = |size: &Size| {
-            let mut free = machine.registry.free().filter_map(|it| machine.worker(&it.worker));
-            size.is_plain() || free.any(|worker| machine.is_large_enough(worker, size))
-        };
-        let mut demands: Vec<_> = demands_of(ready.fronts(), false, &PLAIN).collect();
-        for ((is_suspect, size), fronts) in ready.other_fronts() {
-            if may_fit(size) {
-                demands.extend(demands_of(fronts, *is_suspect, size));
-            }
-        }
-        let wide = wide_backlogs(machine, may_fit);
-        if !wide.is_empty() {
-            demands.extend(wide.iter().flatten().map(|&(lane, _)| (Demand::of(lane), None)));
-            // The sort is stable, so a demand keeps its fronts.
-            demands.sort_by_key(|(demand, _)| *demand);
-            demands.dedup_by_key(|(demand, _)| *demand);
-        }
-        let mut round = Self {
-            machine,
-            alive,
-            proposed,
-            workers: Workers::new(machine, alive, proposed, demands.iter().map(|(it, _)| *it)),
-            fronts: demands.iter().map(|&(_, lines)| Some(lines?.iter())).collect(),
-            queues: BTreeMap::new(),
-            heads: BinaryHeap::new(),
-        };
-        (0..demands.len()).for_each(|pool| round.next_front(pool));
-        for lines in wide {
-            let first = lines.iter().filter_map(|&(lane, line)| Some((line.front()?, &lane.queue)));
-            if let Some((position, queue)) = first.min() {
-                round.open(queue, key_of(position), || lines.into_iter());
-            }
-        }
-        round
-    }
-
-    /// Adds a pool's next line to `heads`.
-    fn next_front(&mut self, pool: usize) {
-        let fronts = self.fronts.get_mut(pool).and_then(Option::as_mut);
-        if let Some((position, queue)) = fronts.and_then(Iterator::next) {
-            self.heads.push(Reverse((key_of(*position), Head::Front(pool, queue))));
-        }
-    }
-
-    /// Opens a queue's backlog at the rank in `key`, unless it is already open.
-    fn open<I: Iterator<Item = (&'a Lane, &'a Line)>>(
-        &mut self,
-        name: &'a QueueName,
-        key: (u8, Key),
-        lines: impl FnOnce() -> I,
-    ) {
-        let (machine, proposed, (rank, _)) = (self.machine, self.proposed, key);
-        let queue = self.queues.entry(name).or_insert_with(|| OpenQueue {
-            quota: Quota::new(machine, proposed, name, LastSlots::new(machine, self.alive)),
-            backlogs: Vec::with_capacity(1),
+    let mut pairs = Vec::with_capacity(jobs.len());
+    for (job, demand) in jobs.iter().zip(of_jobs) {
+        let pool = workers.pool_of(demand)?;
+        let worker = workers.best(pool, &Point::of(&PLAIN))?;
+        workers.take(pool, worker, &PLAIN)?;
+        pairs.push(Pair {
+            job: job.id,
+            worker: worker.id.clone(),
+            incarnation: worker.incarnation,
         });
-        if !queue.quota.is_exhausted() && queue.backlogs.iter().all(|(open, _)| *open != rank) {
-            queue.backlogs.push((rank, Backlog::new(machine, proposed, &self.workers, lines())));
-            self.heads.push(Reverse((key, Head::Open(name))));
-        }
     }
-
-    /// Chooses the next job and its worker.
-    fn next_choice(&mut self) -> Option<Choice> {
-        while let Some(Reverse((key @ (rank, _), head))) = self.heads.pop() {
-            match head {
-                // If the pool has no suitable worker, all its lines are dropped from the round.
-                Head::Front(pool, _)
-                    if self.workers.best(pool).is_none()
-                        && self.workers.reservable(pool).is_none() => {}
-                Head::Front(pool, queue) => {
-                    self.next_front(pool);
-                    let all = self.machine.indexes.lines();
-                    self.open(queue, key, || {
-                        let lines = all.range(Lane::first_at(queue.clone(), rank)..);
-                        lines.take_while(move |(lane, _)| lane.queue == *queue && lane.rank == rank)
-                    });
-                }
-                Head::Open(queue) => {
-                    let OpenQueue { quota, backlogs } = self.queues.get_mut(queue)?;
-                    let (_, backlog) = backlogs.iter_mut().find(|(open, _)| *open == rank)?;
-                    let Some(current) = backlog.refresh(quota, &mut self.workers) else { continue };
-                    let key = (rank, current);
-                    let is_next = self.heads.peek().is_none_or(|Reverse((next, _))| key <= *next);
-                    self.heads.push(Reverse((key, head)));
-                    if is_next {
-                        return backlog.take(quota, &mut self.workers);
-                    }
-                }
-            }
-        }
-        None
-    }
-}
-
-fn key_of(position: Position) -> (u8, Key) {
-    (position.rank, (Recency::Applied(position.turn), position.sequence))
-}
-
-/// Returns the lines of wide queues that free workers may be able to serve, grouped by queue and
-/// priority. No group of lines is empty.
-fn wide_backlogs(machine: &Machine, may_fit: impl Fn(&Size) -> bool) -> Vec<Vec<(&Lane, &Line)>> {
-    let mut backlogs = Vec::new();
-    for queue in machine.indexes.wide().keys() {
-        for rank in 0..=PRIORITY_MAX {
-            let is_here = |lane: &Lane| lane.queue == *queue && lane.rank == rank;
-            let next = |from: Bound<&Class>| {
-                let start = match from {
-                    Bound::Unbounded => Lane::first_at(queue.clone(), rank),
-                    Bound::Included(class) | Bound::Excluded(class) => {
-                        Lane::first_in(queue.clone(), rank, class.clone())
-                    }
-                };
-                let mut rest = machine.indexes.lines().range(start..);
-                let first = rest.find(|(it, _)| !is_here(it) || Bound::Excluded(&it.class) != from);
-                let first @ (lane, _) = first.filter(|(it, _)| is_here(it))?;
-                let others = rest.take_while(move |(it, _)| it.has_class_of(lane));
-                Some((&lane.class, std::iter::once(first).chain(others)))
-            };
-            let lines = offered(&machine.registry, next).into_iter().flat_map(|(_, lines)| lines);
-            let lines: Vec<_> = lines.filter(|(lane, _)| may_fit(&lane.size)).collect();
-            if !lines.is_empty() {
-                backlogs.push(lines);
-            }
-        }
-    }
-    backlogs
+    Some(pairs)
 }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use crate::jobs::command::Pair;
-use crate::jobs::options::Tags;
 use crate::jobs::resources::Size;
 use crate::queue::index::group_key::GroupKey;
-use crate::queue::index::ready_lines::Lane;
+use crate::queue::index::ready_lines::{Lane, Reach};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::{GroupName, Incarnation, JobId, Level, QueueName, WorkerId};
@@ -62,7 +61,7 @@ struct OfQueue {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Start {
     pub(super) lane: Lane,
-    pub(super) worker_tags: Tags,
+    pub(super) reach: Reach,
     pub(super) is_grouped: bool,
 }
 
@@ -103,7 +102,7 @@ impl Proposed {
         }
         let start = Start {
             lane: job.lane(),
-            worker_tags: machine.worker(worker).map(|it| it.tags.clone()).unwrap_or_default(),
+            reach: machine.worker(worker).map(|it| machine.registry.reach(it)).unwrap_or_default(),
             is_grouped: job.group().is_some(),
         };
         queue.starts.retain(|(other, number)| *other != start && *number > self.last_removed);

@@ -97,6 +97,11 @@ impl<'a> Quota<'a> {
         self.is_limited.then_some(self.room)
     }
 
+    /// Returns whether a limit or a rate applies to the jobs of a group.
+    pub(super) fn is_scarce(&self, group: Option<&GroupName>) -> bool {
+        self.is_limited || group.is_some() && !self.rules.is_empty()
+    }
+
     pub(super) fn may_examine_groups(&self) -> bool {
         self.outdated < OUTDATED_GROUPS_MAX
     }

@@ -1,83 +1,33 @@
-//! Finds the least loaded worker for each class of jobs, examining as few workers as possible.
-//!
-//! A sized job that has its turn and fits nowhere *reserves* a worker: for the rest of the round,
-//! other jobs can use only what the job leaves over. A reservation is derived again in each round,
-//! so nothing stores it. It goes to the worker that lacks least. That worker's shortfall cannot
-//! grow while it is reserved, so the reservation moves only to a worker that is closer still.
+//! Finds the least loaded worker on which a job fits, examining as few workers as possible.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
-use std::iter::Peekable;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
 
 use crate::jobs::resources::Size;
-use crate::queue::index::ready_lines::{Class, Lane};
-use crate::queue::index::resources::Room;
-use crate::queue::index::workers::{Load, Place, Worker};
+use crate::queue::index::ready_lines::Work;
+use crate::queue::index::skyline::{Point, Side};
+use crate::queue::index::sorted_map::Iter;
+use crate::queue::index::workers::{CachedRoom, Place, Worker};
 use crate::queue::machine::Machine;
+use crate::queue::scheduler::candidates::{Candidate, Candidates, Demand, WorkerRank};
+use crate::queue::scheduler::memory::Memory;
+use crate::queue::scheduler::points::FreeRooms;
 use crate::queue::scheduler::proposed::Proposed;
+use crate::queue::scheduler::reservations::{Models, Reservation, Reservations};
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Fence, Incarnation, WorkerId};
+use crate::types::{Incarnation, JobId, WorkerId};
 
-/// Maximum number of a worker's jobs that are checked for a wait.
-const EXAMINED_MAX: usize = 64;
+/// Maximum number of sizes that a pool remembers to fit nowhere.
+const UNFIT_MAX: usize = 64;
 
-/// When a worker was last chosen. Proposals sort after all applied assignments.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Chosen {
-    Applied(Fence),
-    Proposed(u64),
-}
-
-/// A worker's rank, including proposals. A round never frees slots, so the rank can only get worse
-/// during a round.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct WorkerRank {
-    load: Load,
-    chosen: Chosen,
-    worker: WorkerId,
-}
-
-/// A worker with a free slot that this round has examined.
-#[derive(Debug)]
-struct Candidate {
-    incarnation: Incarnation,
-    standing: WorkerRank,
-    /// Whether the worker runs a suspect, or one has been proposed for it.
-    has_suspect: bool,
-    /// What proposals and reservations leave. The amounts are omitted if no pool needs them.
-    room: Room,
-    /// Whether a sized job could reserve the worker in this round.
-    is_reservable: bool,
-    is_reserved: bool,
-}
-
-impl Candidate {
-    fn admits(&self, demand: Demand<'_>) -> bool {
-        !(demand.is_suspect && self.has_suspect)
-    }
-
-    /// A further reservation requires that some of every need is left. Jobs that wait for the same
-    /// resource would otherwise reserve all slots between them.
-    fn may_be_reserved(&self, demand: Demand<'_>) -> bool {
-        let is_left = |(name, _)| self.room.amount(name) > 0;
-        let has_rest = self.room.slots > 0 && demand.size.needs.iter().all(is_left);
-        self.admits(demand) && (!self.is_reserved || has_rest)
-    }
-}
-
-/// What jobs require of a worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Demand<'a> {
-    /// Suspects need a worker that has no other suspect.
-    pub(super) is_suspect: bool,
-    pub(super) size: &'a Size,
-    pub(super) class: &'a Class,
-}
-
-impl<'a> Demand<'a> {
-    pub(super) fn of(lane: &'a Lane) -> Self {
-        Self { is_suspect: lane.is_suspect, size: &lane.size, class: &lane.class }
-    }
+/// What a job can do in this round. A job that can do nothing now cannot do anything later in the
+/// round, and neither can a larger job.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) worker: &'a Worker,
+    /// The job fits nowhere now, and `worker` is an example of those that it could reserve.
+    pub(super) is_reserving: bool,
 }
 
 /// The workers that meet one demand.
@@ -85,203 +35,255 @@ struct Pool<'a> {
     demand: Demand<'a>,
     /// The suitable workers found so far, best first. A stale rank is refreshed when its worker
     /// reaches the top of the heap.
-    workers: BinaryHeap<Reverse<WorkerRank>>,
-    /// The workers that are large enough for a sized job, unless the pool has reserved one.
-    reservable: Vec<WorkerId>,
+    workers: BinaryHeap<Reverse<WorkerRank<'a>>>,
+    /// The skyline of the pool's jobs, if they are sized.
+    smallest: Vec<Point>,
+    /// Sizes that are known to fit nowhere.
+    unfit: Vec<Point>,
+    /// Created when a pool of sized jobs first needs a worker.
+    search: Option<Search<'a>>,
+    /// Created when a job first fits nowhere.
+    models: Option<Models<'a>>,
+}
+
+/// The unexamined workers of a pool of sized jobs.
+struct Search<'a> {
+    rest: Iter<'a, Place, CachedRoom>,
+    /// [`Pool::smallest`], comparable with the workers' rooms.
+    hashed: Vec<Point>,
+}
+
+impl<'a> Pool<'a> {
+    fn has_job_for(&self, candidate: &Candidate<'_>) -> bool {
+        match self.demand.size.is_plain() {
+            true => candidate.room.slots > 0 && candidate.admits(self.demand),
+            false => self.smallest.iter().any(|point| candidate.fits(self.demand, point)),
+        }
+    }
+
+    /// Refreshes ranks until the top worker's rank is current, and returns that rank.
+    fn first(&mut self, candidates: &Candidates<'a>) -> Option<WorkerRank<'a>> {
+        loop {
+            let Reverse(first) = *self.workers.peek()?;
+            let candidate = candidates.get(first.worker).filter(|it| self.has_job_for(it));
+            let mut top = self.workers.peek_mut()?;
+            match candidate {
+                None => _ = PeekMut::pop(top),
+                Some(candidate) if candidate.rank == first => return Some(first),
+                Some(candidate) => top.0 = candidate.rank,
+            }
+        }
+    }
+
+    /// Adds a worker if it is suitable.
+    fn consider(&mut self, machine: &Machine, worker: &'a Worker, all: &mut Candidates<'a>) {
+        if self.demand.suits(machine, worker) {
+            self.workers.extend(all.examine(worker).map(|it| Reverse(it.rank)));
+        }
+    }
+
+    fn start_search(&mut self, machine: &'a Machine, candidates: &mut Candidates<'a>) {
+        let hash = |point: &Point| Point::hashed(point.slots(), point.needs(self.demand.size));
+        let hashed: Vec<Point> = self.smallest.iter().map(hash).collect();
+        let free = machine.registry.free_places();
+        let largest = free.skyline(&FreeRooms(machine));
+        let may_fit = largest.iter().any(|room| hashed.iter().any(|it| it.is_within(room)));
+        let few = if may_fit { self.demand.few_workers(machine) } else { Some(Vec::new()) };
+        let rest = if few.is_some() { Iter::over(&[]) } else { free.iter() };
+        few.into_iter().flatten().for_each(|worker| self.consider(machine, worker, candidates));
+        self.search = Some(Search { rest, hashed });
+    }
 }
 
 /// The free workers during one round.
 pub(super) struct Workers<'a> {
     machine: &'a Machine,
-    alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
-    proposed: &'a Proposed,
     pools: Vec<Pool<'a>>,
     has_sizes: bool,
-    /// Unexamined workers, ranked without proposals, stopping attempts and extra slots.
-    rest: Peekable<Box<dyn Iterator<Item = &'a Place> + 'a>>,
-    /// Examined workers.
-    candidates: BTreeMap<WorkerId, Candidate>,
+    /// The workers that the pools of plain jobs have not examined, best first.
+    rest: Iter<'a, Place, CachedRoom>,
+    candidates: Candidates<'a>,
+    reservations: Reservations<'a>,
+    pub(super) memory: &'a mut Memory,
     /// The number of the latest proposal, including those of this round.
     last: u64,
 }
 
 impl<'a> Workers<'a> {
-    /// Creates one pool per demand. A pool is identified by the position of its demand.
+    /// Creates one pool per demand. The demands must be sorted and distinct.
     pub(super) fn new(
         machine: &'a Machine,
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
         proposed: &'a Proposed,
+        memory: &'a mut Memory,
         demands: impl Iterator<Item = Demand<'a>>,
     ) -> Self {
-        let rest: Box<dyn Iterator<Item = &'a Place> + 'a> = Box::new(machine.registry.free());
-        let pool = |demand| Pool { demand, workers: BinaryHeap::new(), reservable: Vec::new() };
+        let pool = |demand| Pool {
+            demand,
+            workers: BinaryHeap::new(),
+            smallest: Vec::new(),
+            unfit: Vec::new(),
+            search: None,
+            models: None,
+        };
         let pools: Vec<_> = demands.map(pool).collect();
+        let has_sizes = pools.iter().any(|pool| !pool.demand.size.is_plain());
         Self {
             machine,
-            alive,
-            proposed,
-            has_sizes: pools.iter().any(|pool| !pool.demand.size.is_plain()),
             pools,
-            rest: rest.peekable(),
-            candidates: BTreeMap::new(),
+            has_sizes,
+            rest: machine.registry.free_places().iter(),
+            candidates: Candidates::new(machine, alive, proposed, has_sizes),
+            reservations: Reservations::new(machine),
+            memory,
             last: proposed.last(),
         }
     }
 
-    /// Returns the pool of a lane. The demands must have been given in sorted order.
-    pub(super) fn pool_of(&self, lane: &Lane) -> Option<usize> {
-        self.pools.binary_search_by(|pool| pool.demand.cmp(&Demand::of(lane))).ok()
+    /// Returns the position of a demand's pool.
+    pub(super) fn pool_of(&self, demand: Demand<'a>) -> Option<usize> {
+        self.pools.binary_search_by(|pool| pool.demand.cmp(&demand)).ok()
     }
 
-    /// Finds the best worker for a pool and leaves it in the pool's heap.
-    pub(super) fn best(&mut self, pool: usize) -> Option<WorkerId> {
-        loop {
-            self.renew(pool);
-            let best = self.pools.get(pool)?.workers.peek().map(|it| &it.0);
-            // What the index omits can only worsen an unexamined worker's rank.
-            let unseen_is_no_better = match (best, self.rest.peek()) {
-                (_, None) => true,
-                (None, Some(_)) => false,
-                (Some(best), Some(place)) => *best < standing_without_proposals(place),
-            };
-            if unseen_is_no_better {
-                return best.map(|best| best.worker.clone());
-            }
-            self.examine_next_worker();
+    /// Announces the skyline of some of a pool's sized jobs. This must precede all searches.
+    pub(super) fn expect(&mut self, pool: usize, skyline: &[Point]) {
+        if let Some(pool) = self.pools.get_mut(pool) {
+            skyline.iter().for_each(|point| Side::Smallest.add(&mut pool.smallest, *point));
         }
     }
 
-    /// Refreshes ranks until the top worker's rank is current.
-    fn renew(&mut self, pool: usize) {
-        let Some(pool) = self.pools.get_mut(pool) else { return };
-        while let Some(mut first) = pool.workers.peek_mut() {
-            let Some(candidate) = self.candidates.get(&first.0.worker) else { return };
-            let standing = &candidate.standing;
-            if !candidate.room.fits(pool.demand.size) || !candidate.admits(pool.demand) {
-                std::collections::binary_heap::PeekMut::pop(first);
-            } else if first.0 == *standing {
-                return;
+    /// Returns `false` if no job of a pool has a target.
+    pub(super) fn is_useful(&mut self, pool: usize) -> bool {
+        let Some(known) = self.pools.get(pool) else { return false };
+        if known.demand.size.is_plain() {
+            return self.least_loaded(pool).is_some();
+        }
+        known.smallest.clone().iter().any(|point| self.target(pool, point).is_some())
+    }
+
+    /// Returns what a job of a pool can do.
+    pub(super) fn target(&mut self, pool: usize, point: &Point) -> Option<Target<'a>> {
+        if let Some(worker) = self.best(pool, point) {
+            return Some(Target { worker, is_reserving: false });
+        }
+        let worker = self.large_enough(pool, point, false)?;
+        (!is_planted(Bug::NoReservation)).then_some(Target { worker, is_reserving: true })
+    }
+
+    /// Returns whether a sized job of a pool would fit on a worker that has nothing else to do.
+    pub(super) fn is_feasible(&mut self, pool: usize, point: &Point) -> bool {
+        self.large_enough(pool, point, true).is_some()
+    }
+
+    fn large_enough(&mut self, pool: usize, point: &Point, any: bool) -> Option<&'a Worker> {
+        let machine = self.machine;
+        let Pool { demand, models, .. } = self.pools.get_mut(pool)?;
+        if demand.size.is_plain() {
+            return None;
+        }
+        let models = models.get_or_insert_with(|| Models::new(machine, *demand));
+        models.find(&self.candidates, point, any)
+    }
+
+    /// Returns the least loaded worker on which a job of a pool fits now.
+    pub(super) fn best(&mut self, at: usize, point: &Point) -> Option<&'a Worker> {
+        if !self.has_sizes {
+            let first = self.least_loaded(at)?;
+            return self.candidates.get(first.worker).map(|it| it.worker);
+        }
+        let pool = self.pools.get(at)?;
+        if pool.unfit.iter().any(|unfit| unfit.is_within(point)) {
+            return None;
+        }
+        let (demand, mut too_small, mut found) = (pool.demand, Vec::new(), None);
+        while found.is_none()
+            && let Some(first) = self.least_loaded(at)
+        {
+            let candidate = self.candidates.get(first.worker)?;
+            let worker = candidate.worker;
+            if !candidate.fits(demand, point) {
+                too_small.extend(self.pools.get_mut(at)?.workers.pop());
+            } else if self.reservations.may_exclude(candidate, demand, point) {
+                self.reservations.decide(&mut self.candidates, self.memory, Some(worker));
             } else {
-                first.0 = standing.clone();
+                found = Some(worker);
             }
         }
+        let pool = self.pools.get_mut(at)?;
+        pool.workers.extend(too_small);
+        if found.is_none() {
+            pool.unfit.retain(|unfit| !point.is_within(unfit));
+            pool.unfit.truncate(UNFIT_MAX - 1);
+            pool.unfit.push(*point);
+        }
+        found
     }
 
-    /// Adds the next unexamined worker to every pool that the worker can serve.
-    fn examine_next_worker(&mut self) {
-        let Some(place) = self.rest.next() else { return };
-        let Some(worker) = self.machine.registry.get(&place.worker) else { return };
-        if !(self.alive)(&worker.id, worker.incarnation) {
-            return;
+    /// Finds the best worker on which any job of a pool fits, and leaves it on top of the heap.
+    fn least_loaded(&mut self, at: usize) -> Option<WorkerRank<'a>> {
+        let machine = self.machine;
+        let pool = self.pools.get_mut(at)?;
+        let Demand { size, class, queue, .. } = pool.demand;
+        if !size.is_plain() && pool.search.is_none() {
+            pool.start_search(machine, &mut self.candidates);
         }
-        let mut standing = standing_without_proposals(place);
-        standing.load.running = self.machine.occupied_slots(worker);
-        let mut has_suspect = self.machine.indexes.suspects().on(worker).is_some();
-        let taken = self.proposed.of_worker(&worker.id, worker.incarnation);
-        if let Some(taken) = taken {
-            standing.load.running += taken.slots;
-            standing.chosen = Chosen::Proposed(taken.number);
-            has_suspect |= taken.suspects > 0;
+        let is_ordinary = size.is_plain() && queue.is_none() && class.tags.is_empty();
+        if is_ordinary && class.work == Work::Commands && !machine.registry.has_unselective() {
+            return None;
         }
-        if standing.load.running >= standing.load.slots {
-            return;
-        }
-        let mut room = if self.has_sizes { self.machine.room(worker) } else { Room::default() };
-        taken.iter().flat_map(|taken| &taken.sizes).for_each(|size| room.take(size));
-        room.slots = standing.load.slots - standing.load.running;
-        let may_reserve = self.has_sizes && !is_planted(Bug::NoReservation);
-        let attainable = if may_reserve { self.attainable(worker) } else { Room::default() };
-        let mut is_reservable = false;
-        for pool in &mut self.pools {
-            let Demand { class, size, .. } = pool.demand;
-            if worker.takes(class) && self.machine.is_large_enough(worker, size) {
-                pool.workers.push(Reverse(standing.clone()));
-                if !size.is_plain() && attainable.fits(size) {
-                    pool.reservable.push(worker.id.clone());
-                    is_reservable = true;
+        loop {
+            let pool = self.pools.get_mut(at)?;
+            let first = pool.first(&self.candidates);
+            let rest = match &mut pool.search {
+                Some(Search { rest, hashed }) => {
+                    let mut may_fit = |room: &Point| hashed.iter().any(|it| it.is_within(room));
+                    rest.seek(&FreeRooms(machine), &mut may_fit);
+                    rest
                 }
+                None => &mut self.rest,
+            };
+            let may_be_better = |it: &Place| first.is_none_or(|f| WorkerRank::at_best(it) <= f);
+            let Some((place, _)) = rest.next_if(may_be_better) else { return first };
+            let Some(worker) = machine.worker(&place.worker) else { continue };
+            if !size.is_plain() {
+                pool.consider(machine, worker, &mut self.candidates);
+                continue;
+            }
+            for pool in self.pools.iter_mut().filter(|pool| pool.demand.size.is_plain()) {
+                pool.consider(machine, worker, &mut self.candidates);
             }
         }
-        let incarnation = worker.incarnation;
-        let candidate = Candidate {
-            incarnation,
-            standing,
-            has_suspect,
-            room,
-            is_reservable,
-            is_reserved: false,
-        };
-        self.candidates.insert(worker.id.clone(), candidate);
     }
 
-    /// Returns what a reservation can collect on a worker. A job that waits for another job keeps
-    /// what it holds, because the reservation could keep that other job from starting.
-    fn attainable(&self, worker: &Worker) -> Room {
-        let (machine, mut room) = (self.machine, self.machine.capacity(worker));
-        for job in worker.running.values().take(EXAMINED_MAX).filter_map(|it| machine.job(*it)) {
-            let awaited = job.constraints().awaits_job.and_then(|id| machine.job(id));
-            if awaited.is_some_and(|awaited| !awaited.status.is_final()) {
-                room.take(&job.size());
+    /// Returns whether a sized job could reserve this worker during the round.
+    pub(super) fn is_reservable(&self, worker: &Worker) -> bool {
+        let suits = |pool: &Pool<'_>| {
+            !pool.smallest.is_empty() && pool.demand.suits(self.machine, worker) && {
+                let capacity = self.machine.capacity(worker);
+                pool.smallest.iter().any(|point| capacity.holds(pool.demand.size, point))
             }
-        }
-        room
-    }
-
-    /// Returns whether a sized job could reserve this examined worker during the round.
-    pub(super) fn is_reservable(&self, worker: &WorkerId) -> bool {
-        self.has_sizes && self.candidates.get(worker).is_some_and(|it| it.is_reservable)
-    }
-
-    /// Returns any worker that a pool could reserve. Call this when [`Workers::best`] found none.
-    pub(super) fn reservable(&mut self, pool: usize) -> Option<WorkerId> {
-        let Pool { demand, reservable, .. } = self.pools.get_mut(pool)?;
-        while reservable.pop_if(|it| !may_reserve(self.candidates.get(it), *demand)).is_some() {}
-        reservable.last().cloned()
-    }
-
-    /// Reserves the worker that lacks least for a job of a pool. A pool has at most one
-    /// reservation.
-    pub(super) fn reserve(&mut self, pool: usize) -> Option<WorkerId> {
-        let Pool { demand, reservable, .. } = self.pools.get_mut(pool)?;
-        let shortfall = |worker: WorkerId| {
-            let candidate =
-                self.candidates.get(&worker).filter(|it| may_reserve(Some(it), *demand));
-            Some((candidate?.room.shortfall(demand.size), worker))
         };
-        let (_, worker) = std::mem::take(reservable).into_iter().filter_map(shortfall).min()?;
-        let candidate = self.candidates.get_mut(&worker)?;
-        candidate.room.take(demand.size);
-        candidate.has_suspect |= demand.is_suspect;
-        candidate.is_reserved = true;
-        Some(worker)
+        self.has_sizes && self.pools.iter().any(suits)
     }
 
-    /// Takes the room for a job of a pool. Returns the worker's incarnation and the number of the
-    /// proposal.
-    pub(super) fn take_slot(
-        &mut self,
-        pool: usize,
-        worker: &WorkerId,
-    ) -> Option<(Incarnation, u64)> {
-        let candidate = self.candidates.get_mut(worker)?;
-        let Demand { is_suspect, size, .. } = self.pools.get(pool)?.demand;
-        candidate.has_suspect |= is_suspect;
-        candidate.room.take(size);
+    /// Lets a job reserve workers, after its [`Target`] said that it may.
+    pub(super) fn reserve(&mut self, pool: usize, job: JobId, size: Size) {
+        if let Some(Pool { demand, models: Some(models), .. }) = self.pools.get_mut(pool) {
+            models.claim(&size);
+            self.reservations.add(job, *demand, size);
+        }
+    }
+
+    /// Returns the reservations so far. A job gets no worker if none has a free slot.
+    pub(super) fn reservations(&mut self) -> &[Reservation] {
+        self.reservations.decide(&mut self.candidates, self.memory, None)
+    }
+
+    /// Takes the room for a job of a pool, and returns the number of the proposal.
+    pub(super) fn take(&mut self, pool: usize, worker: &Worker, size: &Size) -> Option<u64> {
+        let demand = self.pools.get(pool)?.demand;
         self.last += 1;
-        candidate.standing.load.running += size.slots();
-        candidate.standing.chosen = Chosen::Proposed(self.last);
-        Some((candidate.incarnation, self.last))
-    }
-}
-
-fn may_reserve(candidate: Option<&Candidate>, demand: Demand<'_>) -> bool {
-    candidate.is_some_and(|it| it.may_be_reserved(demand))
-}
-
-fn standing_without_proposals(place: &Place) -> WorkerRank {
-    WorkerRank {
-        load: place.load,
-        chosen: Chosen::Applied(place.last_assigned),
-        worker: place.worker.clone(),
+        self.candidates.get_mut(&worker.id)?.start(demand, size, self.last);
+        Some(self.last)
     }
 }

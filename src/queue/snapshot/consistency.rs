@@ -139,7 +139,7 @@ impl Machine {
             ..self.clone()
         };
         self.leases.records().for_each(|record| rebuilt.leases.restore(record));
-        self.allocations.records().for_each(|record| rebuilt.allocations.restore(record));
+        self.resource_records().for_each(|record| rebuilt.put_resources(record));
         for (order, due) in self.dependencies.due() {
             rebuilt.dependencies.note(order, *due);
         }

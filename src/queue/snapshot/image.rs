@@ -485,7 +485,7 @@ impl Machine {
             .chain(self.group_parts())
             .chain(grouped(BULK, self.bulk.records()))
             .chain((self.calendar != Calendar::default()).then(|| part(CALENDAR, &self.calendar)))
-            .chain(grouped_by(RESOURCES, GROUP_WORKERS, self.allocations.records()))
+            .chain(grouped_by(RESOURCES, GROUP_WORKERS, self.resource_records()))
             .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
     }
 

@@ -1,6 +1,6 @@
-//! Validates the offers and grants in an image.
+//! The offers, grants and selections in an image.
 
-use crate::jobs::job::{Status, WORKER_SLOTS_MAX};
+use crate::jobs::job::{Serves, Status, WORKER_SLOTS_MAX};
 use crate::queue::index::resources::{Grant, ResourceRecord};
 use crate::queue::machine::Machine;
 use crate::queue::snapshot::image::ImageError;
@@ -8,6 +8,27 @@ use crate::queue::snapshot::restore_job::contradiction;
 use crate::types::Level;
 
 impl Machine {
+    pub(super) fn resource_records(&self) -> impl Iterator<Item = ResourceRecord> {
+        let offers = self.allocations.offers();
+        let offers = offers.map(|(it, offer)| ResourceRecord::Offer(it.clone(), offer.clone()));
+        let selections = self.registry.selections();
+        let selections =
+            selections.map(|(id, it)| ResourceRecord::Selection(id.clone(), it.clone()));
+        offers
+            .chain(self.allocations.grants().cloned().map(ResourceRecord::Grant))
+            .chain(selections)
+    }
+
+    pub(super) fn put_resources(&mut self, record: ResourceRecord) {
+        match record {
+            ResourceRecord::Offer(worker, offer) => self.allocations.set_offer(&worker, offer),
+            ResourceRecord::Grant(grant) => self.allocations.put(grant),
+            ResourceRecord::Selection(worker, selection) => {
+                self.registry.select(&worker, selection)
+            }
+        }
+    }
+
     pub(super) fn restore_resources(&mut self, record: ResourceRecord) -> Result<(), ImageError> {
         let is_valid = match &record {
             ResourceRecord::Offer(worker, offer) => {
@@ -20,11 +41,18 @@ impl Machine {
                     && self.has_attempt_for(grant)
                     && self.allocations.can_count(grant)
             }
+            ResourceRecord::Selection(worker, selection) => {
+                self.level >= Level::PLACEMENT
+                    && self.supports_leases(worker)
+                    && self.worker(worker).is_some_and(|it| it.serves == Serves::Commands)
+                    && !selection.is_empty()
+                    && selection.fault().is_none()
+            }
         };
         if !is_valid || self.level < Level::RESILIENCE {
             return Err(contradiction("an offer or a grant of resources is invalid"));
         }
-        self.allocations.restore(record);
+        self.put_resources(record);
         Ok(())
     }
 

@@ -204,6 +204,7 @@ impl Restore {
         // All sums were recomputed from the records.
         let restored = machine.digest();
         if restored == written {
+            machine.summarize_lines();
             Ok(machine)
         } else {
             Err(ImageError::Digest { written, restored })

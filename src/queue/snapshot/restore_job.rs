@@ -137,8 +137,10 @@ impl SharedNames for BTreeSet<WorkerId> {
         if extra.usage.len() > usage_max {
             return Err(contradiction("a job has too many records of usage"));
         }
-        let is_unfit =
-            |it: Constraints| it == Constraints::default() || machine.level < Level::ORDERING;
+        let is_unfit = |it: Constraints| {
+            let level = if it.line.is_shared { Level::PLACEMENT } else { Level::ORDERING };
+            it == Constraints::default() || machine.level < level
+        };
         if it.constraints.flatten().is_some_and(is_unfit) {
             return Err(contradiction(
                 "a job's constraints are empty, or need a higher feature level",

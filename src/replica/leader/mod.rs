@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use crate::jobs::command::Pair;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::Proposed;
+use crate::queue::scheduler::{Memory, Proposed};
 use crate::replica::leader::clock_steps::ClockSteps;
 use crate::replica::leader::leases::PendingLeases;
 use crate::replica::leader::name_claims::NameClaims;
@@ -38,6 +38,10 @@ pub(super) struct LeaderState {
     leases_checked_at: Option<Ticks>,
     /// Set if a heartbeat has arrived since the scheduler last ran.
     pub(super) has_new_heartbeat: bool,
+    /// The applied index at which the scheduler last found nothing to do. It does not run again
+    /// until an entry is applied, a worker becomes available, or the leases are checked.
+    pub(super) idle_at: Option<Index>,
+    scheduler: Memory,
     pub(super) assignments: PendingAssignments,
     pub(super) refills: Refills,
     /// The last entry that assigned jobs immediately after their submit.

@@ -112,7 +112,8 @@ impl<W> Replica<W> {
         let Some(leader) = &self.leader else { return };
         let reports = leader.refills.updates.iter().map(|(_, update)| update);
         let predicted = self.machine.predict(self.log_time(), reports);
-        let mut pairs = self.choose_assignments(&predicted);
+        let mut pairs = self.choose_assignments(Some(&predicted));
+        let Some(leader) = &self.leader else { return };
         pairs.retain(|pair| {
             let job = predicted.job(pair.job);
             job.is_some_and(|job| !leader.refills.is_outranked(job.options().priority, applied))

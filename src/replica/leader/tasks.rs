@@ -4,7 +4,7 @@
 use crate::jobs::command::{Command, Pair};
 use crate::jobs::job::NewJob;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::{place, schedule};
+use crate::queue::scheduler::{Memory, Proposed, place_with, schedule_with};
 use crate::raft::configuration;
 use crate::raft::core::Role;
 use crate::raft::message::{Configuration, EntryKind};
@@ -42,6 +42,8 @@ const LOST_JOBS_MAX: usize = 1024;
 /// How long a leader waits to learn the directory ids of all voters. After this time, the leader
 /// records the ids that it knows.
 const CONFIGURE_TICKS: u64 = 100;
+
+type IsAvailable<'a> = dyn Fn(&WorkerId, Incarnation) -> bool + 'a;
 
 impl<W> Replica<W> {
     /// Creates or drops the leader's state when the role has changed.
@@ -112,16 +114,40 @@ impl<W> Replica<W> {
     fn schedule_jobs(&mut self) {
         let Some(leader) = &mut self.leader else { return };
         leader.has_new_heartbeat = false;
-        let pairs = self.choose_assignments(&self.machine);
+        let applied = Some(self.machine.applied_index());
+        if leader.idle_at == applied {
+            return;
+        }
+        let pairs = self.choose_assignments(None);
         if !pairs.is_empty() {
             self.assign(pairs);
+        } else if let Some(leader) = &mut self.leader {
+            leader.idle_at = applied;
         }
     }
 
-    pub(super) fn choose_assignments(&self, machine: &Machine) -> Vec<Pair> {
+    /// Runs the scheduler on the applied state, or on a prediction.
+    pub(super) fn choose_assignments(&mut self, predicted: Option<&Machine>) -> Vec<Pair> {
+        self.with_scheduler(|machine, is_available, proposed, memory| {
+            let machine = predicted.unwrap_or(machine);
+            schedule_with(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
+        })
+    }
+
+    fn with_scheduler(
+        &mut self,
+        choose: impl FnOnce(&Machine, &IsAvailable<'_>, &Proposed, &mut Memory) -> Vec<Pair>,
+    ) -> Vec<Pair> {
+        let Some(leader) = &mut self.leader else { return Vec::new() };
+        let mut memory = std::mem::take(&mut leader.scheduler);
         let Some(leader) = &self.leader else { return Vec::new() };
-        let is_available = |worker: &_, incarnation| self.takes_jobs(leader, worker, incarnation);
-        schedule(machine, &is_available, &leader.assignments.all, ASSIGNMENTS_MAX)
+        let is_available =
+            |worker: &WorkerId, incarnation| self.takes_jobs(leader, worker, incarnation);
+        let pairs = choose(&self.machine, &is_available, &leader.assignments.all, &mut memory);
+        if let Some(leader) = &mut self.leader {
+            leader.scheduler = memory;
+        }
+        pairs
     }
 
     pub(super) fn assign(&mut self, mut pairs: Vec<Pair>) -> Option<Index> {
@@ -140,7 +166,7 @@ impl<W> Replica<W> {
     /// send the submit and the assignment together. Returns no pairs unless every job gets a
     /// worker. Also returns no pairs if an unapplied entry could change the order of jobs or the
     /// set of free workers.
-    pub(in crate::replica) fn placed(&self, jobs: &[NewJob]) -> Vec<Pair> {
+    pub(in crate::replica) fn placed(&mut self, jobs: &[NewJob]) -> Vec<Pair> {
         let Some(leader) = &self.leader else { return Vec::new() };
         let last = self.raft.last_index();
         let is_calm = last == self.machine.applied_index() || last == leader.placed_index;
@@ -151,8 +177,9 @@ impl<W> Replica<W> {
         if is_due || jobs.len() > ASSIGNMENTS_MAX || !self.has_room_for_any_outputs(jobs.len()) {
             return Vec::new();
         }
-        let is_available = |worker: &_, incarnation| self.takes_jobs(leader, worker, incarnation);
-        place(&self.machine, &is_available, &leader.assignments.all, jobs).unwrap_or_default()
+        self.with_scheduler(|machine, is_available, proposed, memory| {
+            place_with(machine, is_available, proposed, memory, jobs).unwrap_or_default()
+        })
     }
 
     /// Returns whether a worker may be assigned jobs. The built-in worker of a removed node gets no
@@ -217,7 +244,7 @@ impl<W> Replica<W> {
         {
             return;
         }
-        leader.leases_checked_at = Some(now);
+        (leader.leases_checked_at, leader.idle_at) = (Some(now), None);
         self.supervise_workers();
         let Some(leader) = &mut self.leader else { return };
         let lost = leader.liveness.lost(&self.machine, lease_now, LOST_MAX, LOST_JOBS_MAX);

@@ -62,14 +62,18 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             None => Reply::Refused(no_such_job(machine, *id)),
         },
         Request::ListResources { worker } => {
-            let all = machine.allocations().offers().map(|(name, _)| name);
+            let all = machine.workers().map(|worker| &worker.id);
             let wanted = all.filter(|name| worker.as_ref().is_none_or(|worker| worker == *name));
             Reply::Resources(wanted.filter_map(|name| machine.worker_resources(name)).collect())
         }
         Request::CheckNeeds { queue, command, tags, slots, need } => {
             let work = if *command { Work::Commands } else { Work::Payloads(queue.clone()) };
             let class = Class { work, tags: tags.clone() };
-            Reply::NeedsChecked(machine.explain_no_fit(&class, &Size::new(*slots, need.clone())))
+            Reply::NeedsChecked(machine.explain_no_fit(
+                queue,
+                &class,
+                &Size::new(*slots, need.clone()),
+            ))
         }
         Request::ListQueues(filter) => list_queues(machine, filter),
         Request::ListGroups { queues, limit } => {

@@ -13,6 +13,7 @@ use crate::jobs::job::{Assignment, Serves};
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
+use crate::jobs::resources::Selection;
 use crate::node::worker_host::{needs_ready, not_ready};
 use crate::replica::view::{Notice, View};
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
@@ -144,6 +145,7 @@ impl Worker {
         let is_large = resources::is_large(number);
         let profile = Profile {
             resources: resources::offered(number),
+            selection: Selection::default(),
             worker: name(number),
             // The first worker of each kind has all tags. Otherwise some jobs would never finish.
             tags: if number < 3 { tagged() } else { Tags::default() },

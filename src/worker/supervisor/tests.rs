@@ -9,7 +9,7 @@ use crate::jobs::job::{Body, Serves};
 use crate::jobs::lease::{AttemptLease, ProcessSecret};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::types::{QueueName, Term, WorkerId};
 
 /// A worker that registered at time 0 and has started a command.
@@ -26,6 +26,7 @@ fn with_leases(source: Source, leases: &[Option<u64>]) -> Supervisor {
 fn registered(source: Source, leases: &[Option<u64>], reply: Result<Reply, Error>) -> Supervisor {
     let profile = Profile {
         resources: Resources::default(),
+        selection: Selection::default(),
         worker: WorkerId::new("w").unwrap(),
         serves: Serves::Commands,
         tags: Tags::default(),

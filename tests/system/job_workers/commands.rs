@@ -142,7 +142,9 @@ fn invalid_combinations_say_what_to_do() {
     for (flags, advice) in [
         ("", "or --commands"),
         ("--commands --exec true", "separate worker"),
-        ("--commands --queue q", "use --tag"),
+        ("--commands --queue q --queue q", "specified twice"),
+        ("--commands --dedicated", "needs a --tag or a --resource"),
+        ("--queue q --dedicated --exec true", "add --commands"),
         ("--commands --name node-7", "choose another --name"),
         ("--commands --slots 0", "expected 1 to"),
         ("--commands --command-dir /no/such/directory", "no such directory"),

@@ -13,6 +13,7 @@ mod node;
 mod program;
 mod resources;
 mod runner;
+mod selection;
 mod sqlite_fence;
 mod stops;
 mod world;

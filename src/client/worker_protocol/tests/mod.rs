@@ -16,7 +16,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::Assignment;
 use crate::jobs::job::{Body, Status, Verdict};
 use crate::jobs::output_layout::Layout;
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::types::{Incarnation, Millis, QueueName, Term};
 use crate::wire::message::{Code, Refusal, Withdrawn};
 
@@ -31,6 +31,7 @@ fn at(ms: u64) -> Moment {
 fn protocol(seed: u64) -> WorkerProtocol {
     let profile = Profile {
         resources: Resources::default(),
+        selection: Selection::default(),
         worker: WorkerId::new("w").unwrap(),
         serves: Serves::Payloads(vec![QueueName::new("mail").unwrap()]),
         tags: Tags::default(),

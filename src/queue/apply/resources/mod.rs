@@ -4,15 +4,18 @@
 //! for as long as its process may run: while it is running, detached or stopping.
 
 use crate::jobs::job::{NewJob, PAST_MAX};
-use crate::jobs::resources::{AttemptUsage, JobUsage, Resources, Size, Usage, WorkerResources};
+use crate::jobs::resources::{
+    AttemptUsage, JobUsage, Resources, Selection, Size, Usage, WorkerResources,
+};
+use crate::queue::index::hardware::Hardware;
 use crate::queue::index::resources::{Allocations, Grant, Room};
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::types::{Fence, JobId, WorkerId};
+use crate::types::{Fence, JobId, Level, WorkerId};
 
-/// Maximum number of different sizes among the unfinished jobs, because each costs the scheduler a
-/// lookup per round. A manual retry is accepted regardless.
+/// Maximum number of different sizes among the unfinished jobs below [`Level::PLACEMENT`], where
+/// each size has its own ready line. A manual retry is accepted regardless.
 pub(crate) const SIZES_MAX: usize = 256;
 
 impl Job {
@@ -35,7 +38,24 @@ impl Machine {
 
     /// Returns what a live worker has free.
     pub(in crate::queue) fn room(&self, worker: &Worker) -> Room {
-        Room::new(worker.slots - self.occupied_slots(worker), &self.allocations.free(&worker.id))
+        self.allocations.room(&worker.id, worker.slots - self.occupied_slots(worker))
+    }
+
+    pub(in crate::queue) fn hardware(&self) -> &Hardware {
+        self.allocations.hardware(|| {
+            let workers = self.registry.iter().filter(|it| self.supports_leases(&it.id));
+            Hardware::new(workers.map(|worker| (&**worker, self.capacity(worker))))
+        })
+    }
+
+    /// Returns whether a worker accepts a job, whatever the amounts that the job needs.
+    pub(crate) fn serves(&self, worker: &Worker, job: &Job) -> bool {
+        self.registry.accepts(worker, Some(&job.queue), &job.class(), &job.size())
+    }
+
+    /// Returns a live command worker's `--queue` and `--dedicated`.
+    pub(crate) fn selection_of(&self, worker: &WorkerId) -> Selection {
+        self.registry.selection(worker).cloned().unwrap_or_default()
     }
 
     /// Returns whether a job of this size fits on a live worker that has nothing else to do.
@@ -68,7 +88,8 @@ impl Machine {
     /// Returns an error message if a new job would exceed [`SIZES_MAX`].
     pub(super) fn size_fault(&self, new: &NewJob) -> Option<String> {
         let (size, sizes) = (new.options.as_ref()?.size(), self.indexes.sizes());
-        (!size.is_plain() && sizes.len() >= SIZES_MAX && !sizes.contains(&size)).then(|| {
+        let is_full = self.level < Level::PLACEMENT && sizes.len() >= SIZES_MAX;
+        (is_full && !size.is_plain() && !sizes.contains(&size)).then(|| {
             format!(
                 "the unfinished jobs already have {SIZES_MAX} different combinations of slots and \
                  needs: round the amounts, for example memory to whole GiB"
@@ -108,13 +129,15 @@ impl Machine {
         }
     }
 
-    /// Returns a live worker's resources, if it has declared any.
+    /// Returns a live worker's resources, if it has declared any or selects its jobs.
     pub(crate) fn worker_resources(&self, worker: &WorkerId) -> Option<WorkerResources> {
-        let offered = self.allocations.offer_of(worker)?.clone();
-        Some(WorkerResources {
+        let (offered, selection) = (self.allocations.offer_of(worker), self.selection_of(worker));
+        (offered.is_some() || !selection.is_empty()).then(|| WorkerResources {
             worker: worker.clone(),
-            offered,
+            offered: offered.cloned().unwrap_or_default(),
             free: self.allocations.free(worker),
+            queues: selection.queues,
+            dedicated: selection.dedicated,
         })
     }
 }

@@ -1,8 +1,12 @@
 //! Which job starts next and where, under the rules of queues and groups.
 
+mod fleet;
 mod group_properties;
 pub(super) mod groups;
 mod last_slot;
 mod queues;
 mod resources;
 mod scheduling;
+mod selections;
+mod size_properties;
+mod sizes;

@@ -8,7 +8,7 @@ use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Reason;
-use crate::jobs::resources::{Usage, parse_amount};
+use crate::jobs::resources::{Selection, Usage, parse_amount};
 use crate::queue::apply::resources::SIZES_MAX;
 use crate::queue::scheduler::{Proposed, place, schedule};
 use crate::queue::step_counter;
@@ -39,9 +39,12 @@ fn with_workers(workers: &[(&str, u32, &str)]) -> Rig {
 fn register(rig: &mut Rig, name: &str, slots: u32, resources: &str) {
     let incarnation = rig.machine.applied_index().0;
     let new = registration(name, incarnation, slots, Serves::Commands);
-    let id = ProcessId(u128::from(incarnation).to_be_bytes());
+    let (id, selection) = (ProcessId(u128::from(incarnation).to_be_bytes()), Selection::default());
     let resources = pairs(resources).map(|(name, all)| (name, all.parse().unwrap())).collect();
-    rig.apply(Command::RegisterProcess(new, ProcessClaim { id, kept: Vec::new(), resources }));
+    rig.apply(Command::RegisterProcess(
+        new,
+        ProcessClaim { id, kept: Vec::new(), resources, selection },
+    ));
 }
 
 /// Returns a number above those of all submitted jobs.
@@ -332,7 +335,7 @@ fn jobs_that_do_not_fit_cost_the_scheduler_nothing_each() {
 }
 
 #[test]
-fn different_sizes_are_limited_while_their_jobs_are_unfinished() {
+fn different_sizes_of_unfinished_jobs_are_limited_at_level_8() {
     let mut rig = with_workers(&[]).unchecked();
     let jobs: Vec<_> =
         (1..=SIZES_MAX).map(|n| submit(&mut rig, "q", sized(1, &format!("x={n}")))).collect();

@@ -6,7 +6,7 @@ use crate::jobs::job::{EXIT_TRY_LATER, Serves, Status, Verdict};
 use crate::jobs::lease::{ForgetOutcome, Lease, ProcessClaim, ProcessId};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::queue::snapshot::rebase::Rebase;
 use crate::queue::tests::builders::{command_with, id, registration, worker};
 use crate::queue::tests::rig::Rig;
@@ -51,7 +51,10 @@ fn register(rig: &mut Rig, incarnation: u64, process: Option<u8>, kept: &[u64]) 
     rig.apply(match process {
         Some(it) => {
             let (id, resources) = (ProcessId([it; 16]), Resources::default());
-            Command::RegisterProcess(new, ProcessClaim { id, kept, resources })
+            Command::RegisterProcess(
+                new,
+                ProcessClaim { id, kept, resources, selection: Selection::default() },
+            )
         }
         None => Command::RegisterWorker(new),
     })

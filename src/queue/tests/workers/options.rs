@@ -9,7 +9,7 @@ use crate::jobs::job::Serves;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::lease::{Lease, ProcessClaim, ProcessId};
 use crate::jobs::options::{Options, UniqueUntil};
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::queue::tests::builders::{command, command_with, id, registration, tags, worker};
 use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, GroupName, Incarnation, Level, Millis, UniqueKey};
@@ -36,7 +36,12 @@ fn received(options: Options) -> Attempt {
     let mut rig = Rig::restoring(Level::NEWEST);
     let mut new = registration("w", 1, 4, Serves::Commands);
     new.tags = tags(&["gpu"]);
-    let claim = ProcessClaim { id: ProcessId([1; 16]), kept: Vec::new(), resources: one_license() };
+    let claim = ProcessClaim {
+        id: ProcessId([1; 16]),
+        kept: Vec::new(),
+        resources: one_license(),
+        selection: Selection::default(),
+    };
     rig.apply(Command::RegisterProcess(new, claim));
     let callback = command_with(CALLBACK, Options { hold: true, ..Options::default() });
     rig.submit_all([command(PREREQUISITE), callback]);

@@ -32,7 +32,7 @@ use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{Resources, Selection};
 use crate::net::replica_queries;
 use crate::types::{
     CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
@@ -105,7 +105,8 @@ fn process_of(
         None if kept.is_empty() && resources.is_empty() => Ok(None),
         None => Err(Refusal::invalid("`kept` and `resources` need `process`")),
         Some(Ok(JobId(bytes))) => {
-            Ok(Some(Process { secret: ProcessSecret(bytes), kept, resources }))
+            let (secret, selection) = (ProcessSecret(bytes), Selection::default());
+            Ok(Some(Process { secret, kept, resources, selection }))
         }
         Some(Err(_)) => Err(Refusal::invalid("`process` must be 32 hexadecimal digits")),
     }

@@ -129,9 +129,10 @@ fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &JobReason) -> Mark
 
 /// Renders resume buttons for suitable workers that are not accepting jobs.
 fn resume_workers(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
-    let class = job.class();
     let workers = seen.machine.workers().filter(|worker| {
-        worker.state == WorkerState::Live && worker.intake != Intake::Open && worker.takes(&class)
+        worker.state == WorkerState::Live
+            && worker.intake != Intake::Open
+            && seen.machine.serves(worker, job)
     });
     html! { @for worker in workers.take(RESUMABLE_MAX) {
         @let name = worker.id.as_str();

@@ -7,6 +7,7 @@ use crate::format::lease::detached_counts;
 use crate::format::resources::format_free;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Serves;
+use crate::jobs::resources::Selection;
 use crate::net::http::messages::Response;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
@@ -58,7 +59,8 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
             tbody data-hold { @for worker in workers.iter().take(SHOWN) {
                 @let detached = detached.get(&worker.id).copied().unwrap_or_default();
                 @let running = seen.machine.occupied_slots(worker).into();
-                (row(frame, worker, running, detached, free(worker)))
+                @let selection = seen.machine.selection_of(&worker.id);
+                (row(frame, worker, running, detached, free(worker), &selection))
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
@@ -73,6 +75,7 @@ fn row(
     running: u64,
     detached: u32,
     free: Option<Vec<String>>,
+    selection: &Selection,
 ) -> Markup {
     let target = [("worker", worker.id.as_str())];
     let is_live = worker.state == WorkerState::Live;
@@ -104,7 +107,13 @@ fn row(
                 }
             }
             td data-label="queues" { @match &worker.serves {
-                Serves::Commands => "all (commands)",
+                Serves::Commands => {
+                    @if selection.queues.is_empty() { "all" }
+                    @for (at, queue) in selection.queues.iter().enumerate() {
+                        @if at > 0 { ", " } (to_queue(frame, queue))
+                    }
+                    @if selection.dedicated { " (commands, dedicated)" } @else { " (commands)" }
+                }
                 Serves::Payloads(queues) => {
                     @for (at, queue) in queues.iter().enumerate() {
                         @if at > 0 { ", " } (to_queue(frame, queue))

@@ -1,0 +1,62 @@
+//! What a leader's scheduler remembers between rounds. A new leader starts without it.
+
+use std::collections::BTreeMap;
+
+use crate::queue::index::ready_lines::{Lane, Turn};
+use crate::queue::machine::Machine;
+use crate::types::{JobId, Millis, WorkerId};
+
+/// Maximum number of jobs that keep a turn. Half are set aside for jobs with a reservation.
+const KEPT_MAX: usize = 64;
+
+/// How long a job in a large cluster reserves the same workers, before all are compared again.
+const COMPARE_EVERY_MS: u64 = 1000;
+
+/// The turns that a job had when a smaller job overtook it.
+#[derive(Clone, Debug)]
+pub(super) struct KeptTurn {
+    pub(super) lane: Lane,
+    pub(super) of_queue: Turn,
+    pub(super) of_group: Turn,
+}
+
+/// The turns of overtaken jobs, and the workers that jobs have reserved.
+///
+/// Jobs of different sizes share a line and its turns. A small job that overtakes a large one would
+/// therefore send it behind other queues and groups, which would then take its reserved room.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    kept: BTreeMap<JobId, KeptTurn>,
+    /// Each job's workers, and when they were last compared with all others.
+    reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
+}
+
+impl Memory {
+    /// Drops what no longer applies to `machine`.
+    pub(super) fn expire(&mut self, machine: &Machine) {
+        self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_EVERY_MS);
+        self.kept.retain(|id, kept| {
+            machine.job(*id).is_some_and(|job| job.is_ready() && job.lane() == kept.lane)
+                && machine.rules(&kept.lane.queue).is_none_or(|it| it.paused_ms.is_none())
+        });
+    }
+
+    pub(super) fn kept(&self) -> &BTreeMap<JobId, KeptTurn> {
+        &self.kept
+    }
+
+    /// Lets a job keep its turn, unless it has kept an earlier one.
+    pub(super) fn keep(&mut self, job: JobId, turn: KeptTurn, has_reservation: bool) {
+        if self.kept.len() < if has_reservation { KEPT_MAX } else { KEPT_MAX / 2 } {
+            self.kept.entry(job).or_insert(turn);
+        }
+    }
+
+    pub(super) fn reserved_by(&self, job: JobId) -> Option<&[WorkerId]> {
+        self.reserved.get(&job).map(|(_, workers)| workers.as_slice())
+    }
+
+    pub(super) fn set_reserved(&mut self, job: JobId, workers: Vec<WorkerId>, now: Millis) {
+        self.reserved.entry(job).or_insert((now, Vec::new())).1 = workers;
+    }
+}

@@ -1,0 +1,305 @@
+//! Finds the next job of one ready line during a round, skipping jobs that fit nowhere.
+
+use std::collections::BTreeMap;
+
+use crate::jobs::resources::Size;
+use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn};
+use crate::queue::index::skyline::Point;
+use crate::queue::index::sorted_map::Iter;
+use crate::queue::machine::Machine;
+use crate::queue::scheduler::memory::KeptTurn;
+use crate::queue::scheduler::points::{GroupSizes, JobSizes, smallest_in};
+use crate::queue::scheduler::proposed::Proposed;
+use crate::queue::scheduler::quota::Quota;
+use crate::queue::scheduler::workers::{Target, Workers};
+use crate::types::{GroupName, JobId};
+
+/// A turn that reflects proposals, which sort after all applied assignments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Recency {
+    Applied(Turn),
+    Proposed(u64),
+}
+
+/// A turn, and the sequence number that breaks ties.
+pub(super) type Key = (Recency, u64);
+
+/// What the cursors of one line have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) machine: &'a Machine,
+    pub(super) proposed: &'a Proposed,
+    pub(super) lane: &'a Lane,
+    pub(super) pool: usize,
+    /// Whether the line consists of one job that has kept its turn. The job's usual line omits it.
+    pub(super) is_kept: bool,
+}
+
+/// The unproposed jobs of one group in a line, or those without a group.
+struct Cursor<'a> {
+    turn: Recency,
+    first: Option<(u64, JobId)>,
+    rest: Iter<'a, u64, JobId>,
+    /// For sized jobs, those after the latest start, until one of them has been overtaken.
+    unstarted: Option<Iter<'a, u64, JobId>>,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(turn: Turn, lane: &Lane, jobs: impl Fn() -> Iter<'a, u64, JobId>) -> Self {
+        let unstarted = (!lane.size.is_plain()).then(&jobs);
+        Self { turn: Recency::Applied(turn), first: None, rest: jobs(), unstarted }
+    }
+
+    fn single(turn: Turn, first: Option<(u64, JobId)>) -> Self {
+        Self { turn: Recency::Applied(turn), first, rest: Iter::over(&[]), unstarted: None }
+    }
+
+    /// Moves to the next unproposed job. Returns the number of the latest proposal skipped.
+    fn advance(&mut self, proposed: &Proposed) -> Option<u64> {
+        let mut latest = None;
+        let next = self.rest.find(|(_, id)| {
+            let number = proposed.number_of(**id);
+            latest = latest.max(number);
+            number.is_none()
+        });
+        self.first = next.map(|(sequence, id)| (*sequence, *id));
+        latest
+    }
+
+    fn key(&self) -> Option<Key> {
+        self.first.map(|(sequence, _)| (self.turn, sequence))
+    }
+
+    /// Moves to the first sized job that has a target, and returns the target.
+    fn find(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<Target<'a>> {
+        let sizes = JobSizes(source.machine);
+        loop {
+            let (_, job) = self.first?;
+            if (source.is_kept || !workers.memory.kept().contains_key(&job))
+                && let Some(target) = workers.target(source.pool, &sizes.of(job)?)
+            {
+                return Some(target);
+            }
+            let mut has_target = |point: &Point| workers.target(source.pool, point).is_some();
+            self.rest.seek(&sizes, &mut has_target);
+            self.advance(source.proposed);
+        }
+    }
+
+    /// Returns the oldest job that the start of `first` overtakes, and that some worker could run.
+    fn overtaken(&mut self, source: Source<'a>, workers: &mut Workers<'a>) -> Option<JobId> {
+        let ((started, _), jobs) = (self.first?, self.unstarted.as_mut()?);
+        loop {
+            let mut is_feasible = |point: &Point| workers.is_feasible(source.pool, point);
+            jobs.seek(&JobSizes(source.machine), &mut is_feasible);
+            let (_, &job) = jobs.next().filter(|(sequence, _)| **sequence < started)?;
+            if source.proposed.number_of(job).is_none() {
+                self.unstarted = None;
+                return Some(job);
+            }
+        }
+    }
+}
+
+/// One ready line during one round.
+pub(super) struct OpenLine<'a> {
+    pub(super) source: Source<'a>,
+    turn: Recency,
+    /// The skyline of the line's jobs.
+    smallest: Vec<Point>,
+    ungrouped: Cursor<'a>,
+    /// The groups that this round has not examined, in turn order.
+    unexamined: Iter<'a, Position, GroupFront>,
+    groups: BTreeMap<Key, (&'a GroupName, Cursor<'a>)>,
+    /// The target of the next job without a group, as of the last [`OpenLine::refresh`].
+    ungrouped_target: Option<Target<'a>>,
+    /// The same for the first of `groups`.
+    group_target: Option<Target<'a>>,
+}
+
+impl<'a> OpenLine<'a> {
+    pub(super) fn new(source: Source<'a>, line: &'a Line) -> Self {
+        let mut ungrouped = Cursor::new(line.ungrouped_turn(), source.lane, || line.jobs().iter());
+        ungrouped.advance(source.proposed);
+        let smallest = match source.lane.size.is_plain() {
+            true => Vec::new(),
+            false => smallest_in(source.machine, source.lane, line),
+        };
+        Self {
+            source,
+            turn: Recency::Applied(line.turn()),
+            smallest,
+            ungrouped,
+            unexamined: line.groups().iter(),
+            groups: BTreeMap::new(),
+            ungrouped_target: None,
+            group_target: None,
+        }
+    }
+
+    /// Creates the line of a job that has kept its turn, unless the job has been proposed.
+    pub(super) fn kept(
+        source: Source<'a>,
+        id: JobId,
+        kept: &KeptTurn,
+        quota: &mut Quota<'a>,
+    ) -> Option<Self> {
+        let job = source.machine.job(id).filter(|_| source.proposed.number_of(id).is_none())?;
+        let mut ungrouped = Cursor::single(kept.of_group, Some((job.sequence, id)));
+        let mut groups = BTreeMap::new();
+        if let Some(name) = job.group() {
+            quota.examine(name)?;
+            let cursor = std::mem::replace(&mut ungrouped, Cursor::single(kept.of_group, None));
+            groups.insert(cursor.key()?, (name, cursor));
+        }
+        Some(Self {
+            source: Source { is_kept: true, ..source },
+            turn: Recency::Applied(kept.of_queue),
+            smallest: vec![Point::of(&job.size())],
+            ungrouped,
+            unexamined: Iter::over(&[]),
+            groups,
+            ungrouped_target: None,
+            group_target: None,
+        })
+    }
+
+    /// Finds the next jobs and their targets. Returns `false` if there is none.
+    pub(super) fn refresh(&mut self, quota: &mut Quota<'a>, workers: &mut Workers<'a>) -> bool {
+        let Source { lane, pool, .. } = self.source;
+        let has_groups = !self.groups.is_empty() || self.unexamined.peek().is_some();
+        if self.ungrouped.first.is_none() && !has_groups {
+            return false;
+        }
+        let any = match lane.size.is_plain() {
+            true => workers.target(pool, &Point::of(&Size::PLAIN)),
+            false => self.smallest.iter().find_map(|point| workers.target(pool, point)),
+        };
+        let Some(any) = any.filter(|_| !quota.withholds_from(lane)) else { return false };
+        let plain = lane.size.is_plain().then_some(any);
+        self.ungrouped_target = plain.or_else(|| self.ungrouped.find(self.source, workers));
+        self.group_target = self.find_group(quota, workers, plain);
+        self.key().is_some()
+    }
+
+    /// Examines groups until the first of `groups` is the one whose turn it is. `plain` is the
+    /// target of all jobs, unless they are sized.
+    fn find_group(
+        &mut self,
+        quota: &mut Quota<'a>,
+        workers: &mut Workers<'a>,
+        plain: Option<Target<'a>>,
+    ) -> Option<Target<'a>> {
+        let source @ Source { machine, lane, pool, .. } = self.source;
+        loop {
+            if plain.is_none() {
+                let mut has_target = |point: &Point| workers.target(pool, point).is_some();
+                self.unexamined.seek(&GroupSizes(machine, lane), &mut has_target);
+            }
+            let first = self.first_group();
+            let is_earlier = |it: &Position| {
+                first.is_none_or(|first| (Recency::Applied(it.turn), it.sequence) < first)
+            };
+            if quota.may_examine_groups()
+                && let Some((_, front)) = self.unexamined.next_if(is_earlier)
+            {
+                self.examine(&front.group, quota);
+                continue;
+            }
+            let mut first = self.groups.first_entry()?;
+            let target = plain.or_else(|| first.get_mut().1.find(source, workers));
+            let (name, key) = (first.get().0, first.get().1.key());
+            if key != Some(*first.key()) {
+                let moved = first.remove();
+                self.groups.extend(key.map(|key| (key, moved)));
+            } else if quota.admits(name, lane, first.key().1) {
+                return target;
+            } else {
+                quota.skip(name);
+                first.remove();
+            }
+        }
+    }
+
+    fn examine(&mut self, name: &'a GroupName, quota: &mut Quota<'a>) {
+        let Source { lane, proposed, .. } = self.source;
+        let Some(line) = quota.examine(name).and_then(|it| it.lines().get(lane)) else { return };
+        let mut cursor = Cursor::new(line.turn, lane, || line.jobs.iter());
+        if let Some(number) = cursor.advance(proposed) {
+            cursor.turn = Recency::Proposed(number);
+        }
+        self.groups.extend(cursor.key().map(|key| (key, (name, cursor))));
+    }
+
+    pub(super) fn first_group(&self) -> Option<Key> {
+        self.groups.first_key_value().map(|(key, _)| *key)
+    }
+
+    pub(super) fn first_ungrouped(&self) -> Option<Key> {
+        self.ungrouped.key()
+    }
+
+    /// Returns the line's key among lines, or `None` if it has no job that may start.
+    pub(super) fn key(&self) -> Option<Key> {
+        let firsts = self.ungrouped.key().into_iter().chain(self.first_group());
+        firsts.map(|(_, sequence)| (self.turn, sequence)).min()
+    }
+
+    pub(super) fn target(&self, is_grouped: bool) -> Option<Target<'a>> {
+        if is_grouped { self.group_target } else { self.ungrouped_target }
+    }
+
+    /// Returns whether a reservation later in the round may take the line's worker away.
+    pub(super) fn may_lose_worker(&self, workers: &Workers<'a>) -> bool {
+        let mut targets = [self.ungrouped_target, self.group_target].into_iter().flatten();
+        targets.any(|it| it.is_reserving || workers.is_reservable(it.worker))
+    }
+
+    /// Returns the next job and its group.
+    pub(super) fn next_job(&self, is_grouped: bool) -> Option<(JobId, Option<&'a GroupName>)> {
+        let group = self.groups.values().next().filter(|_| is_grouped);
+        let (_, job) = group.map_or(&self.ungrouped, |(_, cursor)| cursor).first?;
+        Some((job, group.map(|(name, _)| *name)))
+    }
+
+    /// Returns the turns of the next job.
+    pub(super) fn turns(&self, is_grouped: bool) -> KeptTurn {
+        let applied = |turn| match turn {
+            Recency::Applied(turn) => turn,
+            Recency::Proposed(_) => self.source.machine.indexes.ready().next_turn(),
+        };
+        let group = self.first_group().filter(|_| is_grouped);
+        let of_group = applied(group.map_or(self.ungrouped.turn, |(turn, _)| turn));
+        KeptTurn { lane: self.source.lane.clone(), of_queue: applied(self.turn), of_group }
+    }
+
+    /// Moves past the next job, which starts as the proposal with this number. Returns the job that
+    /// it overtakes.
+    pub(super) fn start(
+        &mut self,
+        is_grouped: bool,
+        number: u64,
+        workers: &mut Workers<'a>,
+    ) -> Option<JobId> {
+        let source = self.source;
+        if !is_grouped {
+            let overtaken = self.ungrouped.overtaken(source, workers);
+            self.ungrouped.advance(source.proposed);
+            return overtaken;
+        }
+        let (_, (name, mut cursor)) = self.groups.pop_first()?;
+        let overtaken = cursor.overtaken(source, workers);
+        cursor.turn = Recency::Proposed(number);
+        cursor.advance(source.proposed);
+        self.groups.extend(cursor.key().map(|key| (key, (name, cursor))));
+        overtaken
+    }
+
+    /// Uses up the line's turn for the proposal with this number.
+    pub(super) fn move_back(&mut self, is_grouped: bool, number: u64) {
+        self.turn = Recency::Proposed(number);
+        if !is_grouped {
+            self.ungrouped.turn = self.turn;
+        }
+    }
+}
