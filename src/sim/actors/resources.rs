@@ -28,11 +28,13 @@ pub(in crate::sim) fn large(options: Options) -> Options {
     with_size(options, 2)
 }
 
-/// Gives about an eighth of all `draw` values one of three sizes, with any lease options.
+/// Gives about an eighth of all `draw` values one of three kinds of size, with any lease options.
 pub(super) fn with_size(options: Options, draw: u8) -> Options {
+    // Jobs that differ only in these amounts share a ready line.
+    let bytes = (1 + u64::from(draw) % 5) << 30;
     let (slots, needs): (_, &[(&str, u64)]) = match draw % 23 {
         0 => (None, &[("gpu", 1)]),
-        1 => (Some(2), &[(MEMORY, 3 << 30)]),
+        1 => (Some(2), &[(MEMORY, bytes)]),
         2 => (Some(LARGE_SLOTS), &[("gpu", 2), (MEMORY, 6 << 30)]),
         _ => return options,
     };

@@ -5,6 +5,7 @@
 
 mod bulk_operations;
 mod crashing_job;
+mod endless_job;
 mod reservation;
 mod retried_inputs;
 
@@ -39,10 +40,11 @@ const BUILT_IN_WORKER: u64 = 3;
 
 type Workload = fn(&mut Scenario) -> Result<(), Violation>;
 
-const WORKLOADS: [(&str, Workload); 4] = [
+const WORKLOADS: [(&str, Workload); 5] = [
     ("bulk operations", bulk_operations::run),
     ("a reservation", reservation::run),
     ("a crashing job", crashing_job::run),
+    ("an endless job", endless_job::run),
     ("retried inputs", retried_inputs::run),
 ];
 

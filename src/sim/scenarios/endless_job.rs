@@ -1,0 +1,56 @@
+//! Checks that a large job starts, although the worker that lacks least runs a job that never ends.
+//!
+//! Short jobs keep the other worker busy, so that worker empties only if it is reserved too.
+
+use crate::jobs::job::Status;
+use crate::jobs::options::Options;
+use crate::jobs::resources::MEMORY;
+use crate::queue::scheduler::PATIENCE_MS;
+use crate::sim::actors::resources::sized;
+use crate::sim::actors::worker::name;
+use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
+use crate::sim::violation::Violation;
+use crate::types::Level;
+
+const ENDLESS_MS: u64 = 3_600_000;
+
+/// The range of a short job's duration.
+const SHORT_MS: std::ops::Range<u64> = 150..450;
+
+/// The large job must start within this time.
+const WAIT_MS_MAX: u64 = PATIENCE_MS + 4_000;
+
+/// How many short jobs are kept waiting.
+const BACKLOG: u64 = 5;
+
+fn needing_mib(mib: u64) -> Options {
+    sized(Options::default(), None, &[(MEMORY, mib << 20)])
+}
+
+pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
+    scenario.start(Level::NEWEST, &[LARGE_WORKER, BUILT_IN_WORKER])?;
+    let machine = scenario.world.leader_machine();
+    if !machine.is_some_and(|it| it.supports_leases(&name(BUILT_IN_WORKER))) {
+        // A released worker declares no resources.
+        return Ok(());
+    }
+    // The workers have 8 and 4 GiB. This job leaves the first one a quarter short of the large job.
+    let endless = scenario.submit_sleep("large", ENDLESS_MS, needing_mib(5120))?;
+    scenario.wait_until("the endless job does not start", &|machine| {
+        machine.status_of(endless) == Some(Status::Running)
+    })?;
+    let (deadline, mut large) = (scenario.world.now + WAIT_MS_MAX, None);
+    loop {
+        let machine = scenario.world.leader_machine().ok_or("there is no leader")?;
+        if large.is_some_and(|id| machine.status_of(id) != Some(Status::Pending)) {
+            return Ok(());
+        }
+        if machine.counts().pending < BACKLOG {
+            let ms = scenario.rng.u64(SHORT_MS);
+            scenario.submit_sleep("large", ms, needing_mib(1300))?;
+        } else if large.is_none() {
+            large = Some(scenario.submit_sleep("large", SHORT_MS.start, needing_mib(4096))?);
+        }
+        scenario.poll(deadline, "a large job starves behind an endless job")?;
+    }
+}
