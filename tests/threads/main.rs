@@ -33,6 +33,19 @@ mod wire {
     }
 }
 
+/// Stands in for the private thread pool, which `storage` only declares.
+mod tasks {
+    type Start = fn(&str, Box<dyn FnOnce() + Send>) -> std::io::Result<()>;
+
+    pub(crate) struct Pool;
+
+    impl Pool {
+        pub(crate) const fn starting_with(_name: &str, _start: Start) -> Self {
+            Self
+        }
+    }
+}
+
 /// Stands in for the library's aliases of old paths.
 mod compat {
     pub(crate) mod net_inbox {
