@@ -14,12 +14,13 @@ use crate::format::number::Number;
 use crate::format::resources::JobUsageShape;
 use crate::format::schema;
 use crate::format::shapes::checkpoints::CheckpointShape;
-use crate::format::timeline::{Event, error_and_note, timeline};
+use crate::format::timeline::{Event, EventShape, error_and_note, timeline};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::intake::{Intake, Progress};
+use crate::jobs::job::cause::Cause;
 use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
@@ -61,6 +62,12 @@ pub struct JobShape {
     #[serde(skip_serializing_if = "Option::is_none")]
     stdout_base64: Option<String>,
     error: Option<String>,
+    /// Why the job did not complete or, while it is unfinished, why its last attempt failed:
+    /// `exit_code`, `signal`, `timeout`, `out_of_memory`, `start_failed`, `worker_lost`,
+    /// `interrupted`, `expired`, `prerequisite`, `cancelled` or `error`. Later versions may add
+    /// values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<String>,
     created_ms: Number,
@@ -95,7 +102,8 @@ pub struct JobShape {
     #[serde(flatten)]
     body: Option<BodyShape>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    timeline: Option<Vec<Event>>,
+    #[schemars(with = "Option<Vec<Event>>")]
+    timeline: Option<Vec<EventShape>>,
 }
 
 /// A job's command or payload.
@@ -126,7 +134,8 @@ impl JobShape {
     #[must_use]
     pub fn whole(job: &JobView) -> Self {
         let body = job.body.as_ref().map(BodyShape::from);
-        Self { body, timeline: Some(timeline(job)), ..Self::from(job) }
+        let events = timeline(job).into_iter().map(EventShape::from).collect();
+        Self { body, timeline: Some(events), ..Self::from(job) }
     }
 
     /// Like [`JobShape::whole`], with the job's lease, usage and checkpoints.
@@ -166,6 +175,7 @@ impl From<&JobView> for JobShape {
             stdout_cut: job.is_stdout_cut(),
             stdout_base64: base64_unless_text(&stdout),
             error,
+            cause: Cause::of_job(job).map(Cause::as_str),
             note,
             created_ms: Number(job.created_ms.0),
             started_ms: job.started_ms.map(|at| Number(at.0)),

@@ -1,9 +1,11 @@
 //! A job's history as a list of events.
 
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::format::number::Number;
+use crate::jobs::job::cause::Cause;
 use crate::jobs::job::{AttemptView, JobView, Status};
 use crate::types::{Fence, Millis};
 
@@ -17,7 +19,7 @@ pub enum Event {
     /// The submit specified a later start time.
     #[schemars(title = "TimelineHeld")]
     Held { until_ms: Number },
-    #[schemars(title = "TimelineAttempt")]
+    #[schemars(title = "TimelineAttempt", transform = describe_cause)]
     Attempt {
         /// Starts at 1.
         attempt: u32,
@@ -45,6 +47,32 @@ pub enum Event {
         #[schemars(with = "Status")]
         status: &'static str,
     },
+}
+
+/// An [`Event`] with the keys that it has gained since its release.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct EventShape {
+    #[serde(flatten)]
+    event: Event,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'static str>,
+}
+
+impl From<Event> for EventShape {
+    fn from(event: Event) -> Self {
+        let Event::Attempt { error: Some(error), exit_code, .. } = &event else {
+            return Self { event, cause: None };
+        };
+        let cause = Some(Cause::of(error, *exit_code).as_str());
+        Self { event, cause }
+    }
+}
+
+fn describe_cause(schema: &mut Schema) {
+    if let Some(keys) = schema.get_mut("properties").and_then(Value::as_object_mut) {
+        let description = "Why the attempt failed, with the values of a job's `cause`.";
+        keys.insert("cause".into(), json!({"type": "string", "description": description}));
+    }
 }
 
 #[must_use]

@@ -1,6 +1,8 @@
 //! Jobs as they are submitted, assigned, reported and shown.
 
 pub(crate) mod attempt;
+#[cfg(feature = "server")]
+pub(crate) mod cause;
 pub(crate) mod correction;
 pub(crate) mod record;
 

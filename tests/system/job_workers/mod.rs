@@ -1,5 +1,6 @@
 //! Workers and their guard process.
 
+mod causes;
 mod checkpoints;
 mod commands;
 mod deaths;
