@@ -32,10 +32,10 @@ use crate::worker::huge_pages;
 use crate::worker::proc;
 use crate::worker::user::User;
 
-/// The commands' `oom_score_adj`, in thousandths of the host's memory. The OOM killer prefers a
-/// command to other processes. Another process is chosen only if its usage exceeds the command's by
-/// at least half of the host's memory.
-const OOM_SCORE: i32 = 500;
+/// What commands add to the worker's `oom_score_adj`, in thousandths of the host's memory. The OOM
+/// killer then chooses the worker only if its usage exceeds a command's by that much.
+const OOM_HANDICAP: i32 = 500;
+const OOM_SCORE_MAX: i32 = 1000;
 
 /// Maximum length of a program name quoted in an error.
 const PROGRAM_BYTES_QUOTED: usize = 256;
@@ -65,7 +65,7 @@ pub(super) struct Launcher {
     guard: u64,
     inherited: Vec<c_uint>,
     signals: Vec<c_int>,
-    /// `None` if the inherited score is high enough already.
+    /// `None` if the kernel does not show the score.
     oom_score: Option<String>,
 }
 
@@ -73,13 +73,14 @@ impl Launcher {
     /// The guard must have installed all its signal handlers before this call.
     pub(super) fn new(surroundings: Surroundings) -> io::Result<Self> {
         let score = fs::read_to_string(OsStr::from_bytes(OOM_FILE.to_bytes())).unwrap_or_default();
-        let is_lower = score.trim().parse::<i32>().is_ok_and(|score| score < OOM_SCORE);
+        // Commands do not share the protection of a negative score.
+        let raise = |score: i32| (score.max(0) + OOM_HANDICAP).min(OOM_SCORE_MAX).to_string();
         Ok(Self {
             surroundings,
             guard: proc::own_number(),
             inherited: inherited_descriptors()?,
             signals: signals_to_reset(),
-            oom_score: is_lower.then(|| OOM_SCORE.to_string()),
+            oom_score: score.trim().parse().ok().map(raise),
         })
     }
 

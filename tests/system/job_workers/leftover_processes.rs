@@ -272,6 +272,6 @@ fn oom_killer_prefers_commands_to_the_guard() {
     let verdict = guard.run(&["cat", "/proc/self/oom_score_adj"]);
     let own = fs::read_to_string(format!("/proc/{}/oom_score_adj", guard.child.id())).unwrap();
     let [command, own] = [text(&verdict), &own].map(|score| score.trim().parse::<i32>().unwrap());
-    assert!(command >= 500 && command >= own, "{command}, and the guard {own}");
+    assert_eq!(command, (own.max(0) + 500).min(1000), "the guard has {own}");
     until("the guard lives", || lives(Pid::from_child(&guard.child)));
 }
