@@ -1,5 +1,6 @@
 //! Reads process information from `/proc`: adopted children, groups, sessions and fences.
 
+use std::collections::VecDeque;
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -44,13 +45,19 @@ pub(super) const ENV_GUARD: &str = "RAFTQ_GUARD";
 /// Maximum number of bytes read from a process's environment.
 const ENVIRON_BYTES_MAX: u64 = 1 << 20;
 
+/// Maximum number of threads whose children one walk lists, so that a command that leaks them
+/// cannot stall the guard.
+const WALK_THREADS_MAX: usize = 2048;
+
 /// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stat {
+    /// All threads have exited. The kernel shows the state `Z` once the main thread has.
     pub(super) zombie: bool,
     pub(super) parent: i32,
     pub(super) group: i32,
     pub(super) session: i32,
+    threads: usize,
 }
 
 /// Returns whether a child has exited, without reaping it.
@@ -78,9 +85,28 @@ fn parse_stat(text: &[u8]) -> Option<Stat> {
     let name_end = text.iter().rposition(|byte| *byte == b')')?;
     let rest = str::from_utf8(text.get(name_end + 1..)?).ok()?;
     let mut fields = rest.split_ascii_whitespace();
-    let zombie = matches!(fields.next()?, "Z" | "X");
+    let is_dead = matches!(fields.next()?, "Z" | "X");
     let mut number = || fields.next()?.parse().ok();
-    Some(Stat { zombie, parent: number()?, group: number()?, session: number()? })
+    let (parent, group, session) = (number()?, number()?, number()?);
+    // `num_threads` is field 20.
+    let threads: usize = fields.nth(13).and_then(|it| it.parse().ok()).unwrap_or(1);
+    Some(Stat { zombie: is_dead && threads <= 1, parent, group, session, threads })
+}
+
+/// Returns the live processes of the trees below `roots`, within [`WALK_THREADS_MAX`].
+pub(super) fn trees(roots: impl IntoIterator<Item = Pid>) -> Vec<(Pid, Stat)> {
+    let (mut open, mut found) = (VecDeque::from_iter(roots), Vec::new());
+    let mut threads_left = WALK_THREADS_MAX;
+    while let Some(pid) = open.pop_front().filter(|_| threads_left > 0) {
+        let Some(stat) = stat(pid) else { continue };
+        let is_affordable = stat.threads <= threads_left;
+        threads_left -= if is_affordable { stat.threads.max(1) } else { 1 };
+        if is_affordable {
+            open.extend(children_of(pid));
+        }
+        found.extend((!stat.zombie).then_some((pid, stat)));
+    }
+    found
 }
 
 /// Returns the fence of the command that a process descends from. Uses the process's mark if this
@@ -226,10 +252,12 @@ mod tests {
 
     #[test]
     fn stat_of_a_name_with_brackets_and_blanks_is_read() {
-        let stat = Stat { zombie: true, parent: 4, group: 5, session: 6 };
+        let stat = Stat { zombie: true, parent: 4, group: 5, session: 6, threads: 1 };
         assert_eq!(parse_stat(b"77 (a) Z 1 (b) Z 4 5 6 0 -1 4194560"), Some(stat));
         assert_eq!(parse_stat(b"77 (sleep) S 4 5"), None);
         assert_eq!(parse_stat(b""), None);
+        let without_main_thread = parse_stat(b"77 (a) Z 4 5 6 0 -1 0 0 0 0 0 0 0 0 0 20 0 2 0 9");
+        assert_eq!(without_main_thread, Some(Stat { zombie: false, threads: 2, ..stat }));
     }
 
     #[test]

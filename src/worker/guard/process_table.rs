@@ -47,8 +47,7 @@ impl Shared {
         self.lock().leftover_roots(fence, &children)
     }
 
-    /// Sends `SIGTERM` to processes that have left the command's group. [`ProcessTable::ask`] does
-    /// not signal those processes.
+    /// Sends `SIGTERM` to the leftover processes that [`ProcessTable::ask`] has not reached.
     pub(super) fn terminate_each(&self, fence: Fence, left: &[Pid]) {
         if !left.is_empty() {
             self.lock().terminate_each(fence, left);
@@ -146,6 +145,7 @@ pub(in crate::worker) struct ProcessTable {
 
 #[derive(Debug, Default)]
 struct Command {
+    fence: Fence,
     process: Process,
     /// The pid of a command that is still starting, once its process exists.
     slot: Arc<PidSlot>,
@@ -157,6 +157,9 @@ struct Command {
     /// The guard has signalled the command. The signal does not necessarily affect the verdict. If
     /// `kill_at` is `None`, the signal was `SIGKILL`.
     is_asked: bool,
+    /// The groups and single processes that have received `SIGTERM`, besides the command's group.
+    /// Many programs skip their cleanup after a second signal.
+    asked_ids: BTreeSet<i32>,
     /// When to send `SIGKILL` after `SIGTERM`. The deadline can be set before the pid is known. The
     /// program may already be running by then, and must get the same grace period.
     kill_at: Option<Moment>,
@@ -265,9 +268,28 @@ impl Command {
             self.kill_at = Some(kill_at);
         }
         if let Some(group) = self.process.group() {
+            // Programs such as `timeout` start a group of their own. Find those groups first,
+            // because the signal may end their parents.
+            let adopted = proc::adopted_and_own_children().into_iter();
+            let adopted =
+                adopted.filter(|it| *it != group && proc::fence_of(*it) == Some(self.fence));
+            let descendants = proc::trees([group].into_iter().chain(adopted));
             signal_group(group, Signal::TERM);
+            self.terminate_others(&descendants);
         }
         self.interrupt_start();
+    }
+
+    /// Sends `SIGTERM` to those of the processes that are outside the command's group, once.
+    fn terminate_others(&mut self, processes: &[(Pid, Stat)]) {
+        let own = self.process.group().map(Pid::as_raw_pid);
+        let is_leader = |(pid, stat): &&(Pid, Stat)| stat.group == pid.as_raw_pid();
+        for (pid, stat) in processes.iter().filter(is_leader).chain(processes) {
+            let is_reached = Some(stat.group) == own || self.asked_ids.contains(&stat.group);
+            if !is_reached && self.asked_ids.insert(pid.as_raw_pid()) {
+                signal_orphan(*pid, *stat, Signal::TERM);
+            }
+        }
     }
 
     /// Sends `SIGKILL`. A command that has not started yet is killed as soon as it starts.
@@ -288,7 +310,7 @@ impl ProcessTable {
         if self.commands.contains_key(&fence) {
             return false;
         }
-        self.commands.insert(fence, Command { taken, ..Command::default() });
+        self.commands.insert(fence, Command { fence, taken, ..Command::default() });
         self.threads += 1;
         true
     }
@@ -478,11 +500,9 @@ impl ProcessTable {
     }
 
     fn terminate_each(&mut self, fence: Fence, left: &[Pid]) {
-        let group = self.commands.get(&fence).and_then(|command| command.process.group());
-        for (pid, stat) in self.orphans(left) {
-            if Some(stat.group) != group.map(Pid::as_raw_pid) {
-                signal_orphan(pid, stat, Signal::TERM);
-            }
+        let orphans = self.orphans(left);
+        if let Some(command) = self.commands.get_mut(&fence) {
+            command.terminate_others(&orphans);
         }
     }
 

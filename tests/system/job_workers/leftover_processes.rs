@@ -275,3 +275,29 @@ fn oom_killer_prefers_commands_to_the_guard() {
     assert_eq!(command, (own.max(0) + 500).min(1000), "the guard has {own}");
     until("the guard lives", || lives(Pid::from_child(&guard.child)));
 }
+
+#[test]
+fn descendants_in_other_groups_get_one_sigterm_and_their_grace() {
+    let mut guard = Guard::new("other groups");
+    guard.lease(LONG);
+    let saver = "trap \"echo saved >> $0\" TERM; : > $0.up; until [ -e go ]; do sleep 0.01; done";
+    // The first process survives the signal. `child` has its own group, and `orphan` has no parent.
+    let script = format!(
+        "trap : TERM; (setsid sh -c '{saver}' orphan &); setsid sh -c '{saver}' child & \
+         echo $$ > first; until [ -e leave ]; do sleep 0.01; done"
+    );
+    guard.shell(1, &script);
+    let first = guard.pid_in("first");
+    ["orphan.up", "child.up"].into_iter().for_each(|file| guard.await_file(file));
+    guard.order(&Order::Kill { fence: Fence(1), grace: LONG });
+    ["orphan", "child"].into_iter().for_each(|file| guard.await_file(file));
+    File::create(guard.folder.join("leave")).unwrap();
+    until("the first process has exited", || !lives(first));
+    // A second signal would follow that exit at once.
+    std::thread::sleep(Duration::from_millis(200));
+    File::create(guard.folder.join("go")).unwrap();
+    guard.ended(1);
+    for file in ["orphan", "child"] {
+        assert_eq!(fs::read_to_string(guard.folder.join(file)).unwrap(), "saved\n", "{file}");
+    }
+}
