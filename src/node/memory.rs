@@ -137,8 +137,11 @@ impl Lookout {
     }
 
     fn limits(&self) -> impl Iterator<Item = Memory> {
-        let groups = self.groups.iter().filter_map(|(version, group)| read_cgroup(*version, group));
-        self.machine().into_iter().chain(self.process()).chain(groups)
+        self.machine().into_iter().chain(self.process()).chain(self.cgroups())
+    }
+
+    fn cgroups(&self) -> impl Iterator<Item = Memory> {
+        self.groups.iter().filter_map(|(version, group)| read_cgroup(*version, group))
     }
 
     /// Returns the lower of `ulimit -d` and `ulimit -v`. The mapped size does not show the use,
@@ -167,6 +170,12 @@ impl Lookout {
             bound: Bound::Machine,
         })
     }
+}
+
+/// Returns the most memory that this process and its descendants may use together.
+pub(crate) fn shared_limit_bytes() -> Option<u64> {
+    let lookout = Lookout::new(Path::new("/"));
+    lookout.machine().into_iter().chain(lookout.cgroups()).map(|it| it.limit_bytes).min()
 }
 
 /// Warns if a command that runs out of memory would get this process killed too.

@@ -338,7 +338,8 @@ impl Node {
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let (name, shares_disk) =
             (WorkerId::built_in(config.id), equipment.shares_disk_with(&config.data));
-        let equipment = equipment.equip(&name, true, Some(&config.data))?;
+        let equipment =
+            equipment.equip(&name, true, Some(&config.data), memory::shared_limit_bytes())?;
         let raft_thread = RaftThread {
             output_files: shares_disk.then(|| equipment.files.clone()),
             replica,

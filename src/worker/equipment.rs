@@ -2,12 +2,15 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
+use std::thread::available_parallelism;
 
 use clap::Args;
 
 use crate::format::{resources, values};
-use crate::jobs::resources::{Resources, Selection};
+use crate::jobs::job::WORKER_SLOTS_MAX;
+use crate::jobs::resources::{GPU, MEMORY, Resources, Selection};
 use crate::types::WorkerId;
+use crate::worker::gpus;
 use crate::worker::output_files::{KEEP_BYTES_MIN, OutputDir, OutputFiles};
 
 /// The directory of output files within a data directory.
@@ -16,13 +19,21 @@ const OUTPUT: &str = "output";
 /// Unlike `/tmp`, this directory is rarely in memory.
 const TEMPORARY: &str = "/var/tmp";
 
+/// The value of `--slots`, `mem` or `gpu` that asks for detection.
+const AUTO: &str = "auto";
+
+/// `mem=auto` leaves a tenth of the memory to the system and to this process. It leaves at least
+/// this much, but at most half.
+const SPARE_BYTES_MIN: u64 = 128 << 20;
+const SPARE_PART: u64 = 10;
+
 /// The options that a node and a worker have for heavy commands.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Resources and full output")]
 pub struct EquipmentArgs {
     /// A resource that jobs can request with submit --need: a quantity such as mem=120GiB, or
-    /// devices such as gpu=0,1. For a single device, write gpu=0, with a comma (repeatable, up to
-    /// 8).
+    /// devices such as gpu=0,1. For a single device, write gpu=0, with a comma. mem=auto and
+    /// gpu=auto detect what this process may use (repeatable, up to 8).
     #[arg(long = "resource", value_name = "NAME=AMOUNT|A,B")]
     resources: Vec<String>,
 
@@ -57,7 +68,48 @@ fn keep_bytes(text: &str) -> Result<u64, String> {
     }
 }
 
+/// Parses `--slots`. `auto` counts the cores that the affinity mask and the cgroup's quota allow.
+pub(crate) fn slots(text: &str) -> Result<u32, String> {
+    if text != AUTO {
+        return text.parse().map_err(|_invalid| format!("expected a whole number, or {AUTO}"));
+    }
+    let cores = available_parallelism().map_err(|error| format!("cannot count cores: {error}"))?;
+    Ok(u32::try_from(cores.get()).unwrap_or(u32::MAX).min(WORKER_SLOTS_MAX))
+}
+
+/// Returns the part of this process's memory limit that `mem=auto` offers, in whole MiB.
+fn offered_memory(limit_bytes: u64) -> String {
+    let spare = (limit_bytes / SPARE_PART).max(SPARE_BYTES_MIN).min(limit_bytes / 2);
+    format!("{}MiB", (limit_bytes - spare) >> 20)
+}
+
 impl EquipmentArgs {
+    /// Parses `--resource`, and replaces `auto` with the given memory limit and GPUs.
+    fn declared(
+        &self,
+        memory_bytes: Option<u64>,
+        find_gpus: fn() -> Vec<String>,
+    ) -> Result<Resources, String> {
+        let mut flags = Vec::new();
+        for flag in &self.resources {
+            match flag.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
+                Some((MEMORY, AUTO)) => {
+                    let bytes = memory_bytes.ok_or("mem=auto cannot read /proc/meminfo")?;
+                    flags.push(format!("{MEMORY}={}", offered_memory(bytes)));
+                }
+                Some((GPU, AUTO)) => {
+                    let devices = Some(find_gpus()).filter(|it| !it.is_empty());
+                    flags.extend(devices.map(|it| format!("{GPU}={},", it.join(","))));
+                }
+                Some((name, AUTO)) => {
+                    return Err(format!("{name} cannot be detected: only {MEMORY} and {GPU} can"));
+                }
+                Some(_) | None => flags.push(flag.clone()),
+            }
+        }
+        resources::declared(&flags)
+    }
+
     /// Returns an error message if the options are invalid for a worker with this many slots.
     pub(crate) fn fault(&self, slots: u32) -> Option<String> {
         if slots == 0 && !self.resources.is_empty() {
@@ -66,10 +118,9 @@ impl EquipmentArgs {
         let missing = self.output_dir.as_ref().filter(|dir| !dir.is_dir());
         let missing =
             missing.map(|dir| format!("--output-dir {}: no such directory", dir.display()));
-        resources::declared(&self.resources)
-            .err()
-            .map(|why| format!("--resource: {why}"))
-            .or(missing)
+        // The options are valid or not, whatever this host has.
+        let declared = self.declared(Some(1 << 30), || vec!["0".into()]);
+        declared.err().map(|why| format!("--resource: {why}")).or(missing)
     }
 
     pub(crate) fn has_resources(&self) -> bool {
@@ -83,11 +134,13 @@ impl EquipmentArgs {
     }
 
     /// Creates the equipment of a worker. `is_named` says that a restart keeps the worker's name.
+    /// `memory_bytes` is the most that this process and its commands may use together.
     pub(crate) fn equip(
         &self,
         worker: &WorkerId,
         is_named: bool,
         data: Option<&Path>,
+        memory_bytes: Option<u64>,
     ) -> Result<Equipment, String> {
         let (path, is_temporary) = match (&self.output_dir, data) {
             // Each worker deletes the files that are not its own, so it needs its own directory.
@@ -108,7 +161,7 @@ impl EquipmentArgs {
                 .map_err(|error| format!("cannot create {}: {error}", dir.path().display()))?;
         }
         Ok(Equipment {
-            resources: resources::declared(&self.resources)?,
+            resources: self.declared(memory_bytes, gpus::detect)?,
             selection: Selection::default(),
             files: OutputFiles::new(dir),
             is_never_cloned: self.never_cloned,
@@ -134,5 +187,27 @@ impl Default for Equipment {
             files: OutputFiles::new(None),
             is_never_cloned: false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn auto_offers_less_memory_than_the_limit() {
+        let offered = [100 << 20, 512 << 20, 10 << 30].map(offered_memory);
+        assert_eq!(offered, ["50MiB", "384MiB", "9216MiB"]);
+    }
+
+    #[test]
+    fn auto_is_checked_like_any_declaration() {
+        let fault = |flags: &[&str]| {
+            let resources = flags.iter().map(ToString::to_string).collect();
+            EquipmentArgs { resources, ..EquipmentArgs::default() }.fault(1).unwrap_or_default()
+        };
+        assert_eq!(fault(&["gpu=auto", "mem=auto"]), "");
+        assert!(fault(&["gpu=auto", "gpu=0,1"]).contains("twice"));
+        assert!(fault(&["gpus=auto"]).contains("only mem and gpu"));
     }
 }

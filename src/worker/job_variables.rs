@@ -6,14 +6,16 @@ use std::ffi::OsStr;
 use crate::format::times;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::metadata::{Metadata, variable_suffix};
-use crate::jobs::resources::Resources;
+use crate::jobs::resources::{GPU, Resources};
 
 /// Metadata that also sets the variables that OpenTelemetry reads (W3C Trace Context, Baggage).
 const TRACE_CONTEXT: [&str; 3] = ["TRACEPARENT", "TRACESTATE", "BAGGAGE"];
 
-/// The resource whose devices also set the variable that CUDA reads.
-const GPU: &str = "gpu";
-const CUDA: &str = "CUDA_VISIBLE_DEVICES";
+pub(super) const CUDA: &str = "CUDA_VISIBLE_DEVICES";
+pub(super) const CUDA_ORDER: &str = "CUDA_DEVICE_ORDER";
+
+/// AMD's runtime prefers this variable to CUDA's, and may take an empty one for unset.
+pub(super) const HIP: &str = "HIP_VISIBLE_DEVICES";
 
 const META_PREFIX: &str = "RAFTQ_META_";
 const RESOURCE_PREFIX: &str = "RAFTQ_RESOURCE_";
@@ -59,15 +61,16 @@ pub(super) fn of_grant(slots: Option<u32>, resources: &Resources) -> Vec<(String
 
 /// Hides a worker's GPUs from a command that has received none.
 pub(super) fn hide_devices(variables: &mut BTreeMap<String, String>, offered: &Resources) {
-    if offered.get(GPU).is_some_and(|it| !it.devices().is_empty()) {
-        variables.entry(CUDA.into()).or_default();
+    if offered.get(GPU).is_some_and(|it| !it.devices().is_empty()) && !variables.contains_key(CUDA)
+    {
+        variables.extend([(CUDA.into(), String::new()), (HIP.into(), "-1".into())]);
     }
 }
 
 /// Returns whether a variable says what an attempt has received. A job's own variable must not
 /// override it, or two jobs could use one device.
 pub(super) fn is_grant(name: &str) -> bool {
-    name == CUDA || name.starts_with(RESOURCE_PREFIX)
+    name == CUDA || name == HIP || name.starts_with(RESOURCE_PREFIX)
 }
 
 /// Returns whether a variable describes one job. A worker may itself run inside a job, and its

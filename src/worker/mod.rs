@@ -13,6 +13,7 @@ pub mod clock;
 pub(crate) mod equipment;
 mod frame_writer;
 pub(crate) mod free_space;
+mod gpus;
 pub mod guard;
 pub mod guard_link;
 pub mod guard_protocol;

@@ -20,13 +20,14 @@ use crate::client::error::Error;
 use crate::client::worker_protocol::{Profile, Runs, Source, Timing};
 use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
-use crate::jobs::resources::{MEMORY, Resource};
+use crate::jobs::resources::MEMORY;
 use crate::replica::view::Notice;
 use crate::tasks::{self, Probe};
 use crate::types::{Incarnation, QueueName, WorkerId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
 use crate::worker::equipment::Equipment;
+use crate::worker::gpus;
 use crate::worker::guard::cgroup;
 use crate::worker::guard_link::{FromGuard, Link};
 use crate::worker::guard_protocol::{Event, Measurement, Order, Settings, Start};
@@ -190,12 +191,7 @@ impl Runner {
         if process.is_none() && !selection.is_empty() {
             return Err(io::Error::other("--queue and --dedicated need /dev/urandom"));
         }
-        if let Some(Resource::Amount(count)) = resources.get("gpu") {
-            log::warn!(
-                "gpu={count} is only a count, so jobs get no CUDA_VISIBLE_DEVICES: list the \
-                 devices instead, as in gpu=0,1"
-            );
-        }
+        gpus::warn_of_slips(&resources);
         let cgroups = resources.get(MEMORY).and_then(|_| {
             let root = cgroup::prepare();
             let how = if root.is_some() { "by cgroups" } else { "by sampling, without a cgroup" };
@@ -386,7 +382,10 @@ impl Driver {
             && self.sent_reserve.replace(reserve) != Some(reserve)
         {
             let cgroups = self.cgroups.clone().map(PathBuf::into_os_string);
-            link.configure(Settings { output: self.files.dir(), cgroups });
+            link.configure(Settings {
+                output: self.files.dir(),
+                cgroups
+            });
         }
     }
 

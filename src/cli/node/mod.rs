@@ -24,7 +24,7 @@ use crate::node::prerequisites::{self, StartError};
 use crate::node::process;
 use crate::storage::identity::UNNAMED;
 use crate::types::{NodeId, Tag};
-use crate::worker::equipment::EquipmentArgs;
+use crate::worker::equipment::{self, EquipmentArgs};
 use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::user::User;
 
@@ -110,8 +110,10 @@ pub struct NodeArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Slots for commands on this node; 0 runs none. A command takes one by default.
+    /// Slots for commands on this node; 0 runs none, and `auto` is one per usable core. A command
+    /// takes one by default.
     #[arg(long, value_name = "N", default_value_t = 4, allow_negative_numbers = true)]
+    #[arg(value_parser = equipment::slots)]
     pub slots: u32,
 
     /// A tag that jobs can require with submit --tag, such as gpu or zone=a (repeatable, up to 16).

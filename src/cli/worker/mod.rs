@@ -37,10 +37,10 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
-use crate::node::memory::warn_of_group_oom_kill;
+use crate::node::memory::{shared_limit_bytes, warn_of_group_oom_kill};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
-use crate::worker::equipment::{Equipment, EquipmentArgs};
+use crate::worker::equipment::{self, Equipment, EquipmentArgs};
 use crate::worker::live_output::Live;
 use crate::worker::output_files::Janitor;
 use crate::worker::runner::{Config, Jobs, Runner};
@@ -134,9 +134,10 @@ pub struct WorkerArgs {
     #[arg(long = "queue", value_name = "Q")]
     pub queues: Vec<QueueName>,
 
-    /// Slots for jobs, which take one each by default; 4 with --commands.
+    /// Slots for jobs, which take one each by default; 4 with --commands. `auto` is one per usable
+    /// core.
     #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
-    #[arg(default_value_if(commands::FLAG, "true", "4"))]
+    #[arg(default_value_if(commands::FLAG, "true", "4"), value_parser = equipment::slots)]
     pub slots: u32,
 
     /// A tag that jobs can require with submit --tag, such as gpu or zone=a (repeatable, up to 16).
@@ -479,8 +480,8 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
         notes: args.data.clone(),
     };
     let is_named = args.name.is_some() || args.data.is_some();
-    let equipment =
-        options.equipment.equip(&name, is_named, args.data.as_deref()).map_err(cannot)?;
+    let (data, memory_bytes) = (args.data.as_deref(), shared_limit_bytes());
+    let equipment = options.equipment.equip(&name, is_named, data, memory_bytes).map_err(cannot)?;
     let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
         let equipment = Equipment { selection: selection(args, flags), ..equipment };

@@ -10,8 +10,8 @@ use serde::Serialize;
 use crate::format::number::Number;
 use crate::jobs::duration::format_ms;
 use crate::jobs::resources::{
-    AttemptUsage, JobUsage, Needs, Resource, Resources, Usage, WorkerResources, format_amount,
-    format_bytes, parse_amount,
+    AttemptUsage, DEVICES_MAX, GPU, JobUsage, Needs, Resource, Resources, Usage, WorkerResources,
+    format_amount, format_bytes, parse_amount,
 };
 use crate::types::Fence;
 
@@ -70,11 +70,30 @@ pub(crate) fn declared(flags: &[String]) -> Result<Resources, String> {
             format!("{flag:?} has no value: write for example gpu=0,1 or mem=64GiB")
         })?;
         thousandths_warning(name, value).inspect(|warning| log::warn!("--resource {warning}"));
+        let value = if name.trim() == GPU { without_ranges(value) } else { value.to_owned() };
         if resources.insert(name.trim().to_owned(), value.parse()?).is_some() {
             return Err(format!("{name} is declared twice: list all devices in one flag"));
         }
     }
     resources.fault().map_or(Ok(resources), Err)
+}
+
+/// Expands the ranges in a list of devices, such as `0-1,4-5`.
+fn without_ranges(list: &str) -> String {
+    let expand = |entry: &str| {
+        let (first, last) = entry.trim().split_once('-')?;
+        let range = first.parse::<u32>().ok()?..=last.parse::<u32>().ok()?;
+        // One device too many is enough for the error.
+        let indexes: Vec<_> = range.take(DEVICES_MAX + 1).map(|it| it.to_string()).collect();
+        (!indexes.is_empty()).then(|| indexes.join(","))
+    };
+    match expand(list) {
+        Some(indexes) => indexes + ",",
+        None => {
+            let entries = list.split(',').map(|it| expand(it).unwrap_or_else(|| it.to_owned()));
+            entries.collect::<Vec<_>>().join(",")
+        }
+    }
 }
 
 /// Formats what is free, for example `gpu=1/4 mem=24GiB/120GiB`.
@@ -180,6 +199,18 @@ mod tests {
             assert_eq!(thousandths_warning(name, "500m").is_some(), name == "cpu");
             assert_eq!(format!("{name}=500m").parse::<NeedList>().unwrap().0.get(name), 500 << 20);
         }
+    }
+
+    #[test]
+    fn ranges_of_gpus_are_expanded() {
+        let gpus = |value: &str| declared(&[format!("gpu={value}")]).map(|it| it.to_string());
+        for (value, expected) in
+            [("0-2", "0,1,2"), ("0-1, 4-5,7", "0,1,4,5,7"), ("3-3", "3"), ("GPU-1-2", "GPU-1-2")]
+        {
+            assert_eq!(gpus(value), Ok(format!("gpu={expected}")));
+        }
+        assert!(gpus("0-63").is_ok() && gpus("2-1").is_err());
+        assert!(gpus("0-4000000000").unwrap_err().contains("expected 1 to 64"));
     }
 
     #[test]

@@ -37,6 +37,10 @@ const AMOUNT_MAX: u64 = (1 << 53) - 1;
 /// The resource whose amount is in bytes, and is also a command's memory limit.
 pub(crate) const MEMORY: &str = "mem";
 
+/// The resource whose devices also set the variable that CUDA reads.
+#[cfg(feature = "server")]
+pub(crate) const GPU: &str = "gpu";
+
 /// A smaller amount of memory is a number that lacks its unit.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 

@@ -14,7 +14,7 @@ use crate::format::variable::Variable;
 use crate::worker::guard::piped_variables::{ENV_PIPED, FLAG};
 use crate::worker::guard::spawn::ARGUMENT_PAGES_MAX;
 use crate::worker::guard_protocol::Start;
-use crate::worker::job_variables::{is_grant, is_job_specific};
+use crate::worker::job_variables::{CUDA, CUDA_ORDER, HIP, is_grant, is_job_specific};
 use crate::worker::proc::{
     ENV_ADDRS, ENV_ATTEMPT, ENV_CA, ENV_CERT, ENV_FENCE, ENV_GROUP, ENV_GUARD, ENV_JOB_ID,
     ENV_QUEUE, ENV_TOKEN,
@@ -26,6 +26,12 @@ const PATH_CLEAN: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbi
 
 /// The search path when the environment has no `PATH`, as in the C library.
 const PATH_DEFAULT: &str = "/bin:/usr/bin";
+
+/// A clean environment keeps these, so that commands stay on the worker's GPUs.
+const GPU_VARIABLES: [&str; 4] = [CUDA, CUDA_ORDER, HIP, "ROCR_VISIBLE_DEVICES"];
+
+/// Numbers GPUs as `nvidia-smi` does. By default, CUDA puts the fastest first.
+const CUDA_ORDER_DEFAULT: &str = "PCI_BUS_ID";
 
 /// The user of this process, looked up once.
 static OWN_USER: LazyLock<User> = LazyLock::new(User::own);
@@ -145,8 +151,14 @@ impl Surroundings {
         }
         // The worker may itself run inside a job that has a group.
         found.variables.remove(OsStr::new(ENV_GROUP));
+        let order = found.variables.get(OsStr::new(CUDA_ORDER)).cloned();
         start.variables.iter().for_each(|(name, value)| found.set(name, value));
         start.setup.env.iter().for_each(|(name, value)| found.set(name, value));
+        // All jobs of a worker must mean the same device by an index.
+        if start.variables.contains_key(CUDA) {
+            found.set(CUDA_ORDER, order.unwrap_or_else(|| CUDA_ORDER_DEFAULT.into()));
+            found.variables.remove(OsStr::new(HIP));
+        }
         let granted = start.variables.iter().filter(|(name, _)| is_grant(name));
         granted.for_each(|(name, value)| found.set(name, value));
         identity(start).into_iter().for_each(|(name, value)| found.set(name, value));
@@ -167,6 +179,9 @@ impl Surroundings {
         clean.set("PATH", path);
         clean.set("SHELL", "/bin/sh");
         clean.set("LANG", "C.UTF-8");
+        for name in GPU_VARIABLES {
+            env::var_os(name).into_iter().for_each(|value| clean.set(name, value));
+        }
         clean
     }
 }

@@ -193,3 +193,48 @@ fn each_attempt_records_its_cpu_time() {
     assert!(cluster.ok(&["show", &id]).contains("CPU"));
     assert!(http::get(cluster.addr(1), &format!("/jobs/{id}")).text().contains("Attempt 1 used"));
 }
+
+const PRINT_GPUS: &str =
+    "echo ${CUDA_VISIBLE_DEVICES-unset} ${CUDA_DEVICE_ORDER-unset} ${HIP_VISIBLE_DEVICES-unset}";
+
+/// Starts the command worker `w`, and returns it with its entry in `workers`.
+fn worker(cluster: &Cluster, flags: &[&str], env: &[(&str, &str)]) -> (Process, Value) {
+    let args = [&["worker", "--commands", "--name", "w"], flags].concat();
+    let process = Process::start(cluster, "w.log", &args, env);
+    (process, until("the worker has registered", || workers(cluster).pop()))
+}
+
+#[test]
+fn auto_declares_what_the_worker_may_use() {
+    let cluster = cluster("resources auto", 1);
+    let flags = ["--slots", "auto", "--resource", "mem=auto", "--resource", "gpu=auto"];
+    let (_worker, entry) = worker(&cluster, &flags, &[("CUDA_VISIBLE_DEVICES", "2,3,-1,4")]);
+    assert_eq!(entry["slots"], std::thread::available_parallelism().unwrap().get());
+    assert_eq!(entry["resources"]["gpu"], json!(["2", "3"]));
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap();
+    let total_kib: u64 = meminfo.split_whitespace().nth(1).unwrap().parse().unwrap();
+    assert!(entry["resources"]["mem"].as_u64().unwrap() < total_kib << 10, "{entry}");
+
+    let own = ["--env", "CUDA_DEVICE_ORDER=FASTEST_FIRST", "--env", "HIP_VISIBLE_DEVICES=0"];
+    let granted = submit(&cluster, &[&["--need", "gpu=1"][..], &own].concat(), PRINT_GPUS);
+    assert_eq!(result(&cluster, &granted), "2 PCI_BUS_ID unset\n");
+    assert_eq!(result(&cluster, &submit(&cluster, &own, PRINT_GPUS)), "PCI_BUS_ID -1\n");
+}
+
+#[test]
+fn auto_declares_no_gpu_that_is_hidden() {
+    let cluster = cluster("resources no gpu", 1);
+    let (process, entry) =
+        worker(&cluster, &["--resource", "gpu=auto"], &[("CUDA_VISIBLE_DEVICES", "")]);
+    assert_eq!(entry["resources"], Value::Null);
+    process.wait_for("gpu=auto declares no GPU");
+}
+
+#[test]
+fn commands_stay_on_the_gpus_of_a_confined_worker() {
+    let cluster = cluster("resources confined", 1);
+    let env = [("CUDA_VISIBLE_DEVICES", "2,3"), ("CUDA_DEVICE_ORDER", "FASTEST_FIRST")];
+    let (process, _) = worker(&cluster, &["--resource", "memory=1G"], &env);
+    assert_eq!(result(&cluster, &submit(&cluster, &[], PRINT_GPUS)), "2,3 FASTEST_FIRST unset\n");
+    process.wait_for("name it mem");
+}
