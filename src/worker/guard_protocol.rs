@@ -81,6 +81,9 @@ pub(super) struct Settings {
     pub(super) output: Option<OutputDir>,
     /// The cgroup in which the guard may create others.
     pub(super) cgroups: Option<OsString>,
+    /// The worker's slots. An older worker that has restarted its guard omits them.
+    #[serde(default)]
+    pub(super) slots: u32,
 }
 
 /// A further message from a guard. [`Event`] cannot gain variants, because it was released.

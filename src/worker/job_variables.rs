@@ -67,6 +67,11 @@ pub(super) fn hide_devices(variables: &mut BTreeMap<String, String>, offered: &R
     }
 }
 
+/// Returns the slots that [`of_grant`] has recorded.
+pub(super) fn slots_of(variables: &BTreeMap<String, String>) -> u32 {
+    variables.get(SLOTS).and_then(|slots| slots.parse().ok()).unwrap_or(1)
+}
+
 /// Returns whether a variable says what an attempt has received. A job's own variable must not
 /// override it, or two jobs could use one device.
 pub(super) fn is_grant(name: &str) -> bool {

@@ -192,12 +192,7 @@ impl Runner {
             return Err(io::Error::other("--queue and --dedicated need /dev/urandom"));
         }
         gpus::warn_of_slips(&resources);
-        let cgroups = resources.get(MEMORY).and_then(|_| {
-            let root = cgroup::prepare();
-            let how = if root.is_some() { "by cgroups" } else { "by sampling, without a cgroup" };
-            log::info!("memory limits are enforced {how}");
-            root
-        });
+        let cgroups = cgroup::prepare(config.slots, resources.get(MEMORY).is_some());
         let link = open_link(&config, &files, 0, inbox.clone())?;
         let (serves, source, exec, prepare) = match feed {
             Feed::Jobs(Jobs::Commands(notices)) => {
@@ -384,7 +379,8 @@ impl Driver {
             let cgroups = self.cgroups.clone().map(PathBuf::into_os_string);
             link.configure(Settings {
                 output: self.files.dir(),
-                cgroups
+                cgroups,
+                slots: self.config.slots,
             });
         }
     }

@@ -28,6 +28,7 @@ mod memory;
 mod needs;
 mod proxies;
 mod python;
+mod resources;
 mod service;
 mod terminal;
 mod users;
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
         init::tests(),
         job_tokens::tests(),
         launcher::tests(),
+        resources::tests(),
         service::tests(),
         terminal::tests(),
         users::tests(),

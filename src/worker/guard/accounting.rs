@@ -1,22 +1,26 @@
-//! Applies a command's memory limit, and reports what the command has used.
+//! Applies a command's limits, and reports what the command has used.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use rustix::param::page_size;
 use rustix::process::{Pid, Signal};
 
 use crate::jobs::job::Verdict;
 use crate::jobs::resources::{Usage, format_bytes};
-use crate::worker::guard::cgroup::{self, Cgroup};
+use crate::worker::guard::cgroup::{Cgroup, Parent};
 use crate::worker::guard::meter::{Meters, Reading};
 use crate::worker::guard::process_tree;
 use crate::worker::guard::spawn::Reaped;
 use crate::worker::guard_protocol::{Settings, Start};
+use crate::worker::job_variables::slots_of;
 use crate::worker::output_files::Budget;
 
 /// A shell exits with this code if its child was killed by `SIGKILL`.
 const EXIT_KILLED: i32 = 128 + Signal::KILL.as_raw();
+
+/// An error names the files in memory if they took at least this fraction of the limit.
+const FILES_PART: u64 = 10;
 
 /// What the commands of one guard share.
 #[derive(Debug)]
@@ -24,7 +28,7 @@ pub(super) struct Accounting {
     meters: Arc<Meters>,
     pub(super) output: Budget,
     /// The parent of the commands' cgroups. It is set by the first settings.
-    cgroups: OnceLock<Option<PathBuf>>,
+    cgroups: OnceLock<Option<Parent>>,
     /// The guard's own peak memory, when it was last read.
     own_peak_bytes: AtomicU64,
 }
@@ -38,7 +42,8 @@ impl Accounting {
     pub(super) fn configure(&self, settings: Settings) {
         self.output.set_dir(settings.output);
         self.cgroups.get_or_init(|| {
-            settings.cgroups.map(PathBuf::from).inspect(|root| cgroup::remove_leftovers(root))
+            let parent = settings.cgroups.map(|path| Parent::read(path.into(), settings.slots));
+            parent.inspect(Parent::remove_leftovers)
         });
     }
 
@@ -49,9 +54,9 @@ impl Accounting {
 
     /// Prepares the accounting for a command that is about to start.
     pub(super) fn open<'a>(&'a self, start: &'a Start) -> Account<'a> {
-        let root = self.cgroups.get().and_then(Option::as_deref);
-        let cgroup = root.zip(start.memory_limit_bytes).and_then(|(root, limit_bytes)| {
-            Cgroup::create(root, start.fence, limit_bytes)
+        let cgroup = self.cgroups.get().and_then(Option::as_ref).and_then(|parent| {
+            parent
+                .create(start.fence, slots_of(&start.variables), start.memory_limit_bytes)
                 .inspect_err(|error| log::warn!("sampling a command that has no cgroup: {error}"))
                 .ok()
         });
@@ -89,8 +94,9 @@ pub(super) struct Account<'a> {
 
 impl Account<'_> {
     pub(super) fn started(&self, pid: Pid) {
-        let limit_bytes = self.start.memory_limit_bytes.filter(|_| self.cgroup.is_none());
-        self.shared.meters.open(self.start.fence, pid, limit_bytes);
+        let cgroup = self.cgroup.as_ref().and_then(Cgroup::memory_path);
+        let limit_bytes = self.start.memory_limit_bytes.filter(|_| cgroup.is_none());
+        self.shared.meters.open(self.start.fence, pid, cgroup, limit_bytes);
     }
 
     /// Ends the sampling, before the command is reaped.
@@ -98,33 +104,63 @@ impl Account<'_> {
         self.reading = self.shared.meters.close(self.start.fence);
     }
 
-    /// Combines the samples with the kernel's figures. Samples miss short peaks, and the kernel
+    /// Combines the samples with the kernel's figures. Samples miss short peaks, and `reaped`
     /// misses processes that ran at the same time, or that their parents did not reap.
     pub(super) fn reaped(&mut self, reaped: &Reaped) {
-        self.usage.cpu_ms = Some(reaped.cpu_ms.max(self.reading.cpu_ms));
+        let cgroup = self.cgroup.as_ref();
+        let cpu_ms = cgroup.map_or(self.reading.cpu_ms, Cgroup::cpu_ms);
+        self.usage.cpu_ms = Some(reaped.cpu_ms.max(cpu_ms));
+        let left_bytes = cgroup.and_then(Cgroup::files_bytes);
         self.usage.peak_memory_bytes =
-            self.shared.peak_of(reaped).max(self.reading.peak_memory_bytes);
+            self.unsampled_peak(reaped).max(self.reading.peak_memory_bytes).max(left_bytes);
     }
 
-    /// Rewrites a failure that a lack of memory has caused.
-    pub(super) fn explain(&self, verdict: Verdict, signal: Option<i32>) -> Verdict {
+    /// Estimates a peak between two samples. The kernel's figure includes mapped files, which no
+    /// limit counts. Page faults bound the rest, because one fault maps many pages of a file.
+    fn unsampled_peak(&self, reaped: &Reaped) -> Option<u64> {
+        let bytes = self.shared.peak_of(reaped)?.saturating_sub(self.reading.mapped_files_bytes);
+        let bytes = bytes.min(reaped.page_faults.saturating_mul(page_size() as u64));
+        // Only a sample can show an excess. This figure may include pages that were freed lazily.
+        let is_allowed = self.start.memory_limit_bytes.is_none_or(|limit| bytes <= limit);
+        (bytes > 0 && is_allowed).then_some(bytes)
+    }
+
+    /// Rewrites a failure that a lack of memory or tasks has caused.
+    pub(super) fn explain(&mut self, mut verdict: Verdict, signal: Option<i32>) -> Verdict {
         if verdict.completed {
             return verdict;
         }
         let has_exceeded =
             self.reading.has_exceeded || self.cgroup.as_ref().is_some_and(Cgroup::has_exceeded);
         if let Some(limit) = self.start.memory_limit_bytes.filter(|_| has_exceeded) {
-            return Verdict::failed(format!(
-                "out of memory: killed for exceeding its limit of {}; raise --need mem",
-                format_bytes(limit)
-            ));
+            // The kernel kills at the limit, which is usually between two samples.
+            self.usage.peak_memory_bytes = self.usage.peak_memory_bytes.max(Some(limit));
+            return Verdict::failed(self.out_of_memory(limit));
         }
         let is_killed =
             signal == Some(Signal::KILL.as_raw()) || verdict.exit_code == Some(EXIT_KILLED);
         if is_killed && self.shared.meters.has_seen_oom_kill() {
-            let error = verdict.error.map(|error| format!("{error}, probably out of memory"));
-            return Verdict { error, ..verdict };
+            verdict.error = verdict.error.map(|error| format!("{error}, probably out of memory"));
+        }
+        if let Some(limit) = self.cgroup.as_ref().and_then(Cgroup::reached_task_limit) {
+            let note = format!("it was denied a process or thread, with a limit of {limit}");
+            log::warn!("job {} has failed: {note}", self.start.job);
+            verdict.error = verdict.error.map(|error| format!("{error}; {note}"));
         }
         verdict
+    }
+
+    fn out_of_memory(&self, limit: u64) -> String {
+        let files = self.cgroup.as_ref().and_then(Cgroup::files_bytes);
+        let files = files.filter(|bytes| *bytes >= limit / FILES_PART).map(|bytes| {
+            format!(", with {} of files in a tmpfs such as /tmp or /dev/shm", format_bytes(bytes))
+        });
+        format!(
+            "out of memory: killed for exceeding its limit of {}{}; raise --need mem with `raftq \
+             dead retry {} --need mem=SIZE`",
+            format_bytes(limit),
+            files.unwrap_or_default(),
+            self.start.job
+        )
     }
 }

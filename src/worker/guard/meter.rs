@@ -1,6 +1,7 @@
 //! Samples the memory and CPU time of running commands, and kills those that exceed their limit.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
@@ -9,6 +10,7 @@ use rustix::process::Pid;
 
 use crate::types::Fence;
 use crate::worker::clock::Moment;
+use crate::worker::guard::cgroup;
 use crate::worker::guard::process_table::Shared;
 use crate::worker::guard::process_tree::{self, Sample};
 use crate::worker::proc;
@@ -32,13 +34,17 @@ const CONFIRMATIONS: usize = 2;
 pub(super) struct Reading {
     pub(super) cpu_ms: u64,
     pub(super) peak_memory_bytes: Option<u64>,
+    /// The peak of [`Sample::mapped_files_bytes`].
+    pub(super) mapped_files_bytes: u64,
     /// The guard has killed the command for exceeding its limit.
     pub(super) has_exceeded: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Meter {
     pid: Pid,
+    /// The cgroup to sample instead of the processes.
+    cgroup: Option<Arc<Path>>,
     limit_bytes: Option<u64>,
     started_at: Moment,
     due_at: Moment,
@@ -77,10 +83,16 @@ impl Meters {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn open(&self, fence: Fence, pid: Pid, limit_bytes: Option<u64>) {
+    pub(super) fn open(
+        &self,
+        fence: Fence,
+        pid: Pid,
+        cgroup: Option<Arc<Path>>,
+        limit_bytes: Option<u64>,
+    ) {
         let (started_at, mut state) = (Moment::now(), self.lock());
         let (due_at, reading) = (started_at.after(INTERVAL_MIN), Reading::default());
-        state.meters.insert(fence, Meter { pid, limit_bytes, started_at, due_at, reading });
+        state.meters.insert(fence, Meter { pid, cgroup, limit_bytes, started_at, due_at, reading });
         if state.wake_at.is_none_or(|at| at > due_at) {
             state.wake_at = Some(due_at);
             self.has_work.notify_one();
@@ -109,7 +121,7 @@ impl Meters {
             for (fence, meter) in due {
                 let mut roots = orphans.remove(&Some(fence)).unwrap_or_default();
                 roots.push(meter.pid);
-                if self.sample(fence, meter, &roots) {
+                if self.sample(fence, &meter, &roots) {
                     table.lock().kill(fence);
                 }
             }
@@ -126,7 +138,7 @@ impl Meters {
         loop {
             let now = Moment::now();
             let due = state.meters.iter().filter(|(_, meter)| meter.due_at <= now);
-            let due: Vec<_> = due.map(|(fence, meter)| (*fence, *meter)).collect();
+            let due: Vec<_> = due.map(|(fence, meter)| (*fence, meter.clone())).collect();
             if !due.is_empty() {
                 return due;
             }
@@ -144,11 +156,14 @@ impl Meters {
     }
 
     /// Takes one sample, and returns whether the command must be killed.
-    fn sample(&self, fence: Fence, meter: Meter, roots: &[Pid]) -> bool {
+    fn sample(&self, fence: Fence, meter: &Meter, roots: &[Pid]) -> bool {
         let began = Moment::now();
         let is_over =
             |sample: &Sample| meter.limit_bytes.is_some_and(|it| sample.memory_bytes > it);
-        let mut sample = process_tree::sample(roots, meter.limit_bytes);
+        let mut sample = match &meter.cgroup {
+            Some(path) => cgroup::sample(path),
+            None => process_tree::sample(roots, meter.limit_bytes),
+        };
         for _ in 0..CONFIRMATIONS {
             if is_over(&sample) {
                 sample = process_tree::sample(roots, meter.limit_bytes);
@@ -160,7 +175,9 @@ impl Meters {
         let interval = (now.since(meter.started_at) / 2).clamp(INTERVAL_MIN, longest);
         let pause_max = if meter.limit_bytes.is_some() { INTERVAL_MAX } else { Duration::MAX };
         meter.due_at = now.after(interval.max((now.since(began) * COST_FACTOR).min(pause_max)));
-        let Reading { cpu_ms, peak_memory_bytes, has_exceeded } = &mut meter.reading;
+        let Reading { cpu_ms, peak_memory_bytes, mapped_files_bytes, has_exceeded } =
+            &mut meter.reading;
+        *mapped_files_bytes = sample.mapped_files_bytes.max(*mapped_files_bytes);
         *cpu_ms = sample.cpu_ms.max(*cpu_ms);
         *peak_memory_bytes = Some(sample.memory_bytes).filter(|it| *it > 0).max(*peak_memory_bytes);
         *has_exceeded |= is_over(&sample);

@@ -20,23 +20,27 @@ pub(super) struct Sample {
     /// The CPU time of the processes, and of the children that they have reaped.
     pub(super) cpu_ms: u64,
     /// Anonymous, shared and swapped memory. Cached files do not count, because the kernel can
-    /// drop them.
+    /// drop them. The same holds for pages that were freed with `MADV_FREE`.
     pub(super) memory_bytes: u64,
+    /// The most cached files that one process has mapped.
+    pub(super) mapped_files_bytes: u64,
 }
 
 /// Samples the processes below `roots`. The result is exact if it would exceed `limit_bytes`.
 pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
     let mut open: Vec<_> = roots.iter().map(|pid| (*pid, None)).collect();
     let (mut seen, mut sizes, mut cpu_ms) = (BTreeSet::new(), Vec::new(), 0);
+    let mut mapped_files_bytes = 0;
     while let Some((pid, parent)) = open.pop().filter(|_| seen.len() < PROCESSES_MAX) {
         if !seen.insert(pid.as_raw_pid()) {
             continue;
         }
-        let status = read(pid, "status");
+        let (thread, status) = live_thread(pid);
+        mapped_files_bytes = bytes(&status, "RssFile").unwrap_or_default().max(mapped_files_bytes);
         let counters = ["RssAnon", "RssShmem", "RssFile", "VmSize"].map(|it| bytes(&status, it));
         // A child of `vfork` has its parent's memory. After `fork`, the mapped files differ.
         if Some(counters) != parent {
-            sizes.push((pid, resident_bytes(&status)));
+            sizes.push((thread, resident_bytes(&status)));
         }
         cpu_ms += cpu_ms_of(&read(pid, "stat")).unwrap_or_default();
         open.extend(proc::children_of(pid).into_iter().map(|child| (child, Some(counters))));
@@ -44,10 +48,24 @@ pub(super) fn sample(roots: &[Pid], limit_bytes: Option<u64>) -> Sample {
     let sum: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
     let others = sum - sizes.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default();
     // Forked processes share pages. Apportioning them is slow, because it walks the page tables.
-    let is_exact =
-        others == 0 || others <= sum / SHARED_PART && limit_bytes.is_none_or(|it| sum <= it);
+    // The same walk finds the pages that were freed lazily.
+    let is_exact = others <= sum / SHARED_PART && limit_bytes.is_none_or(|it| sum <= it);
     let memory_bytes = if is_exact { sum } else { apportioned(sizes.iter().map(|(pid, _)| *pid)) };
-    Sample { cpu_ms, memory_bytes }
+    Sample { cpu_ms, memory_bytes, mapped_files_bytes }
+}
+
+/// Returns the id and status of a thread that shows the process's memory. The main thread does not
+/// once it has exited.
+fn live_thread(pid: Pid) -> (Pid, String) {
+    let status = read(pid, "status");
+    let has_memory = |status: &str| bytes(status, "RssAnon").is_some();
+    if has_memory(&status) || counter(&status, "Threads") <= Some(1) {
+        return (pid, status);
+    }
+    let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid())).into_iter().flatten();
+    let ids = threads.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let mut statuses = ids.filter_map(Pid::from_raw).map(|id| (id, read(id, "status")));
+    statuses.find(|(_, status)| has_memory(status)).unwrap_or((pid, status))
 }
 
 fn resident_bytes(status: &str) -> u64 {
@@ -70,7 +88,9 @@ fn apportioned(pids: impl Iterator<Item = Pid>) -> u64 {
 /// Returns `None` for a process that has exited, or that this user may not inspect.
 fn proportional_bytes(pid: Pid) -> Option<u64> {
     let rollup = read(pid, "smaps_rollup");
-    ["Pss_Anon", "Pss_Shmem", "SwapPss"].into_iter().map(|name| bytes(&rollup, name)).sum()
+    let shares = ["Pss_Anon", "Pss_Shmem", "SwapPss"].into_iter().map(|name| bytes(&rollup, name));
+    let share = shares.sum::<Option<u64>>()?;
+    Some(share.saturating_sub(bytes(&rollup, "LazyFree").unwrap_or_default()))
 }
 
 /// Returns the peak resident memory of this process.

@@ -108,6 +108,8 @@ pub(in crate::worker) struct Reaped {
     pub(super) cpu_ms: u64,
     /// The peak of the largest single process.
     pub(super) resident_bytes_max: u64,
+    /// The faults that needed no disk.
+    pub(super) page_faults: u64,
 }
 
 /// Waits for a child with wait4(2), which neither rustix nor nix offers.
@@ -126,6 +128,7 @@ pub(super) fn reap(child: Pid) -> Result<Reaped, Errno> {
         status: ExitStatus::from_raw(status),
         cpu_ms: cpu_ms.try_into().unwrap_or_default(),
         resident_bytes_max: u64::try_from(usage.ru_maxrss).unwrap_or_default().saturating_mul(1024),
+        page_faults: u64::try_from(usage.ru_minflt).unwrap_or_default(),
     })
 }
 
