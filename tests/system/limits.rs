@@ -248,8 +248,12 @@ fn check_bodies(cluster: &Cluster) -> Vec<String> {
             let setup = Setup { chdir: Some(dir.clone()), ..Setup::default() };
             plain_option("chdir", &json!(dir), |it| it.setup = setup.shared())
         }),
-        ("variables", 128, &|n| env(variables(n))),
-        ("variable bytes", 32_768, &|n| env([("V".into(), x(n - 1))].into())),
+        ("stdout bytes", 4095, &|n| {
+            let setup = Setup { stdout_path: Some(x(n)), ..Setup::default() };
+            plain_option("stdout", &json!(x(n)), |it| it.setup = setup.shared())
+        }),
+        ("variables", 1024, &|n| env(variables(n))),
+        ("variable bytes", 122_880, &|n| env([("V".into(), x(n - 1))].into())),
         ("stdin bytes", 65_536, &|n| {
             let setup = Setup { stdin: Some(Bytes::from(x(n))), ..Setup::default() };
             option("stdin", &json!(x(n)), "", Some(with_setup(setup)))
@@ -306,7 +310,7 @@ fn check_options(cluster: &Cluster) -> Vec<String> {
                 Options { after: JobIds::new(ids[..n].iter().copied()), ..Options::default() };
             option("after", &json!(texts), &flags("after", texts), Some(options))
         }),
-        ("cron variables", 128, &|n| cron("@yearly", variables(n))),
+        ("cron variables", 1024, &|n| cron("@yearly", variables(n))),
         ("cron schedule bytes", 256, &|n| {
             let minutes = format!("{}{}", "1,".repeat(123), if n == 256 { "10" } else { "1,2" });
             cron(&format!("{minutes} 0 1 1 *"), BTreeMap::new())

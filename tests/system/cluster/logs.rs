@@ -212,13 +212,7 @@ fn output_flood_is_bounded_and_gaps_are_reported() {
     let (rest, told, code) = following.end();
     assert_eq!(code, Some(0), "{told}");
     assert!(rest.ends_with(b"end\n"));
-    let dropped: u64 = told
-        .lines()
-        .filter_map(|line| line.strip_prefix("raftq: ... ")?.strip_suffix(" bytes dropped"))
-        .map(|count| count.replace(',', "").parse::<u64>().unwrap())
-        .sum();
-    assert_eq!(rest.len() as u64 + dropped, FLOOD + 4, "{told}");
-    assert!(dropped > 0);
+    assert_eq!((rest.len() as u64, told.as_str()), (FLOOD + 4, ""), "the follower reads the file");
     let job = cluster.json(&["get", &id]);
     assert_eq!(job["output_cut"], true);
     let kept = cluster.raftq(&["logs", &id]);

@@ -24,7 +24,7 @@ fn job_with_options(after: &str) -> Value {
         "tag": ["gpu"], "unique": "key", "replace": true, "after": [after], "after-failed": "run",
         "chdir": "/", "env": {"A": "b"}, "kill-after": "1s", "ok-codes": [0, 1], "stdin": "text",
         "group": "g", "unique-until": "started", "final-codes": [2], "keep-output": 2048,
-        "lease": "10m",
+        "lease": "10m", "stdout": "{id}.out", "stderr": "{id}.err",
     })
 }
 

@@ -37,7 +37,7 @@ fn report(cluster: &Cluster, options: Value, fields: &[u8]) -> (Answer, Value) {
 
 #[test]
 fn truncated_result_needs_partial() {
-    let cluster = Cluster::start("web partial", 1, &[]);
+    let cluster = Cluster::start("web partial", 1, &["--output-keep", "0"]);
     let by_command = |bytes: usize| {
         let script = format!("head -c {bytes} /dev/zero");
         let id = cluster.ok(&["submit", "--", "sh", "-c", &script]).trim().to_owned();
@@ -71,7 +71,7 @@ fn truncated_result_needs_partial() {
         assert_eq!(cluster.ok(&["result", "--partial", &id]), part.text());
     }
     let waited = cluster.raftq(&["submit", "--wait", "--", "seq", "6000"]);
-    assert!(waited.status.success());
+    assert_eq!(waited.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&waited.stderr).contains("was truncated"));
 }
 

@@ -180,6 +180,10 @@ fn options() -> impl Strategy<Value = Option<Arc<Options>>> {
                     interruptions: (retries > 0).then_some(retries),
                     setup: Setup {
                         kill_after_ms: ttl_ms.map(|ms| ms % 60_000),
+                        // More variables than a map may have.
+                        env: (0..u32::from(priority == 0) * 129)
+                            .map(|number| (format!("V{number}"), "a=b".into()))
+                            .collect(),
                         ..Setup::default()
                     }
                     .shared(),

@@ -230,7 +230,7 @@ fn options_out_of_bounds_are_refused_with_a_remedy() {
         ("--env NOT_SET_ANYWHERE -- true", "export it"),
         ("--env 'A B=1' -- true", "letters, digits"),
         ("--env RAFTQ_FENCE=1 -- true", "another name"),
-        ("$(seq -f --env=V%g= 129) -- true", "at most 128"),
+        ("$(seq -f --env=V%g= 1025) -- true", "at most 1024"),
         ("--ok-codes 0,256 -- true", "0 to 255"),
         ("--kill-after 2h -- true", "at most 1h"),
         ("--chdir '' -- true", "the path must be"),

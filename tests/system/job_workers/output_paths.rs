@@ -1,0 +1,66 @@
+//! The options `stdout` and `stderr`, which send a command's output to files.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::run::bash;
+use crate::support::gate::submit;
+use crate::support::harness::{Cluster, until};
+use crate::support::http;
+
+const SCRIPT: &str = "echo a; echo b >&2; echo c";
+
+#[test]
+fn every_way_to_submit_takes_the_paths() {
+    let cluster = Cluster::start("paths", 1, &[]);
+    let dir = cluster.dir().to_str().unwrap();
+    let read = |name: &str| fs::read_to_string(cluster.dir().join(name)).unwrap_or_default();
+    let flags = ["--chdir", dir, "--stdout", "{id}.{{out}}", "--stderr", "{id}.{attempt}"];
+    let job = json!({
+        "command": ["sh", "-c", SCRIPT], "chdir": dir, "stdout": flags[3], "stderr": flags[5],
+    });
+    let line = cluster.raftq_in(&["submit", "--batch", "-"], job.to_string().as_bytes()).stdout;
+    let posted = http::call(cluster.addr(1), "POST", "jobs", &job).json();
+    let line = String::from_utf8(line).unwrap();
+    for id in [&submit(&cluster, &flags, SCRIPT), line.trim(), posted["id"].as_str().unwrap()] {
+        cluster.ok(&["wait", id]);
+        assert_eq!([read(&format!("{id}.{{out}}")), read(&format!("{id}.1"))], ["a\nc\n", "b\n"]);
+        let job = cluster.json(&["get", id]);
+        assert_eq!([&job["stdout"], &job["stdout_path"]], ["", flags[3]]);
+    }
+    let cron =
+        ["cron", "add", "c", "@every 1s", "--chdir", dir, "--stdout", "cron", "--", "echo", "x"];
+    cluster.ok(&cron);
+    until("the cron has written", || (read("cron") == "x\n").then_some(()));
+}
+
+#[test]
+fn streams_can_share_a_file_that_is_emptied_first() {
+    let cluster = Cluster::start("paths shared", 1, &[]);
+    let run = format!("seq 99 >all; raftq run --stdout all --stderr ./all -- sh -c '{SCRIPT}'");
+    assert_eq!(
+        bash(&cluster, &format!("{run} && cat all")),
+        (0, "a\nb\nc\n".into(), String::new())
+    );
+    let one = bash(&cluster, &format!("raftq run --stderr /dev/null -- sh -c '{SCRIPT}'"));
+    assert_eq!(one, (0, "a\nc\n".into(), String::new()));
+}
+
+#[test]
+fn bad_path_fails_the_job_before_it_starts() {
+    let cluster = Cluster::start("paths bad", 1, &[]);
+    for (flags, expected, reasons) in [
+        ("--stdout missing/out", 8, ["write stdout to", "missing/out: No such file"]),
+        ("--stderr .", 8, ["write stderr to", "Is a directory"]),
+        ("--stdout {name}", 2, ["stdout", "placeholder"]),
+        ("--stderr ''", 2, ["stderr", "bytes long"]),
+    ] {
+        let (code, _, stderr) =
+            bash(&cluster, &format!("raftq submit --here --wait {flags} -- touch started"));
+        assert!(code == expected && reasons.iter().all(|it| stderr.contains(it)), "{stderr}");
+    }
+    assert_eq!(bash(&cluster, "test -e started").0, 1);
+    let (code, _, stderr) = bash(&cluster, "raftq submit --payload x --stdout out");
+    assert!(code == 2 && stderr.contains("commands only"), "{stderr}");
+}

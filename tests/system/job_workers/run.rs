@@ -1,0 +1,270 @@
+//! `raftq run` and `submit --here`, compared with running a command directly.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::commands::{Process, cluster, worker_token};
+use crate::support::gate::{Gate, runner};
+use crate::support::harness::{Cluster, path_with_raftq, until};
+
+const ID: &str = "0123456789abcdef0123456789abcdef";
+
+/// Lines for bash, in which `$R` is either empty or `raftq run --`.
+const COMMANDS: [&str; 22] = [
+    "$R true",
+    "$R printf '%s|' '' 'a b' '$HOME' '{id}' --json 'é\n'",
+    "$R sh -c 'echo out; echo err >&2; exit 3'",
+    "$R sh -c 'exit 75'",
+    "$R sh -c 'exit 255'",
+    "$R seq 100000",
+    "$R sh -c 'seq 100000 >&2; echo result'",
+    "$R sh -c 'for n in $(seq 6000); do echo out $n; echo err $n >&2; done; exit 1'",
+    "$R sh -c 'printf a; printf b >&2; sleep 0.5; printf c >&2; sleep 0.5; printf d'",
+    "$R sh -c 'for n in $(seq 9000); do printf \"\\r%s of 9000\" $n >&2; done'",
+    "$R sh -c 'head -c 300000 random; head -c 70000 random >&2'",
+    "$R yes | head -1; exit ${PIPESTATUS[0]}",
+    "exec $R sh -c 'echo last words; kill -KILL $$'",
+    "exec $R sh -c 'kill -TERM $$'",
+    ". venv/bin/activate && $R python -c 'import sys; print(sys.prefix)'",
+    "$R sh -c 'pwd; ls'",
+    "ln -sfn . link && cd link && $R sh -c pwd",
+    "printf 'b\\na\\n' | $R sort",
+    "head -c 65536 random | $R cksum",
+    "$R cat",
+    "for n in $(seq 300); do export V$n=$(printf %0200d $n); done; $R sh -c 'env | grep ^V | sort'",
+    "module() { :; }; export -f module; TEXT=$'a=b\\n{c}' $R sh -c 'echo \"$TEXT\" $HOME $LANG'",
+];
+
+/// Returns the size of the longest output. `RAFTQ_TEST_RUN_MB=200` is the full size.
+fn large_bytes() -> u64 {
+    std::env::var("RAFTQ_TEST_RUN_MB").map_or(8, |text| text.parse().unwrap()) * 1_000_000
+}
+
+/// Returns the caller's directory, which has the file `random`.
+fn home(cluster: &Cluster) -> PathBuf {
+    let dir = cluster.dir().join("my files");
+    if fs::create_dir(&dir).is_ok() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let bytes: Vec<u8> = (0..1_000_000).map(|_| random.u8(..)).collect();
+        fs::write(dir.join("random"), bytes).unwrap();
+    }
+    dir
+}
+
+/// A line of bash that runs with a small environment. It is killed on drop.
+struct Shell {
+    child: Child,
+    outputs: [PathBuf; 2],
+}
+
+impl Shell {
+    fn start(cluster: &Cluster, prefix: &str, line: &str) -> Self {
+        let outputs = ["stdout", "stderr"].map(|name| cluster.dir().join(name));
+        let child = Command::new("bash")
+            .args(["-c", line])
+            .current_dir(home(cluster))
+            .env_clear()
+            .envs([("R", prefix), ("PATH", &path_with_raftq()), ("HOME", "/nowhere")])
+            .env("RAFTQ_ADDRS", cluster.addrs())
+            .env("XDG_CONFIG_HOME", cluster.settings())
+            .stdin(Stdio::null())
+            .stdout(File::create(&outputs[0]).unwrap())
+            .stderr(File::create(&outputs[1]).unwrap())
+            .spawn()
+            .unwrap();
+        Self { child, outputs }
+    }
+
+    /// Starts `raftq run` itself, for a job with the id [`ID`].
+    fn run(cluster: &Cluster, options: &str, script: &str) -> Self {
+        Self::start(cluster, script, &format!("exec raftq run --id {ID} {options} -- sh -c \"$R\""))
+    }
+
+    fn texts(&self) -> [String; 2] {
+        self.outputs.each_ref().map(|path| fs::read_to_string(path).unwrap())
+    }
+
+    fn wait_for(&self, stdout: &str) {
+        until(stdout, || (self.texts()[0] == stdout).then_some(()));
+    }
+
+    fn status(&mut self) -> ExitStatus {
+        until("the shell has exited", || self.child.try_wait().unwrap())
+    }
+
+    /// Returns the exit code as a shell reports it.
+    fn code(&mut self) -> i32 {
+        let status = self.status();
+        status.code().or(status.signal().map(|signal| 128 + signal)).unwrap()
+    }
+
+    fn end(mut self) -> (i32, [Vec<u8>; 2]) {
+        (self.code(), self.outputs.each_ref().map(|path| fs::read(path).unwrap()))
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        if self.child.kill().is_ok() {
+            self.child.wait().unwrap();
+        }
+    }
+}
+
+/// Runs a line, and returns its exit code, stdout and stderr.
+pub(super) fn bash(cluster: &Cluster, line: &str) -> (i32, String, String) {
+    let mut shell = Shell::start(cluster, "raftq run --", line);
+    let (code, [stdout, stderr]) = (shell.code(), shell.texts());
+    (code, stdout, stderr)
+}
+
+fn external_worker(cluster: &Cluster, name: &str) -> Process {
+    let args = ["worker", "--commands", "--name", name];
+    let (token, temporary) = (worker_token(cluster, name), cluster.dir().display().to_string());
+    let env = [("RAFTQ_TOKEN", token.as_str()), ("TMPDIR", temporary.as_str())];
+    Process::start(cluster, &format!("{name}.log"), &args, &env)
+}
+
+fn assert_same_as_direct(cluster: &Cluster) {
+    assert_eq!(bash(cluster, "python3 -m venv --without-pip venv").0, 0);
+    for line in COMMANDS {
+        let (direct_code, direct) = Shell::start(cluster, "", line).end();
+        let (code, outputs) = Shell::start(cluster, "raftq run --", line).end();
+        let stderr = String::from_utf8_lossy(&outputs[1]);
+        assert!(
+            code == direct_code && outputs == direct,
+            "{line}: exit code {code}\n{stderr:.500}"
+        );
+    }
+    until("the job with the closed pipe has ended", || {
+        cluster.ok(&["list", "--status", "running", "--json"]).is_empty().then_some(())
+    });
+}
+
+#[test]
+fn commands_on_nodes_behave_as_if_run_directly() {
+    assert_same_as_direct(&Cluster::start("run nodes", 3, &[]));
+}
+
+#[test]
+fn commands_on_a_separate_worker_behave_as_if_run_directly() {
+    let cluster = cluster("run worker", 1);
+    let _worker = external_worker(&cluster, "w");
+    assert_same_as_direct(&cluster);
+}
+
+fn peak_kib(pid: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+#[test]
+fn large_binary_output_survives_a_leader_kill_in_bounded_memory() {
+    let mut cluster = cluster("run large", 3);
+    let _worker = external_worker(&cluster, "w");
+    let (half, middle, end) =
+        (large_bytes() / 2_000_000, Gate::new(&cluster, "middle"), Gate::new(&cluster, "end"));
+    let print = format!("for n in $(seq {half}); do cat random; done; echo half >&2");
+    let script = format!("{print}; {}; {print}; {}; exit 7", middle.shell(), end.shell());
+    let mut run = Shell::run(&cluster, "--lease 1m", &script);
+    let has_printed = |run: &Shell, millions: u64| {
+        for count in 1..=millions {
+            let length = || fs::metadata(&run.outputs[0]).unwrap().len();
+            until("more output", || (length() >= count * 1_000_000).then_some(()));
+        }
+    };
+    has_printed(&run, 1);
+    let before_kib = peak_kib(run.child.id());
+    middle.open();
+    has_printed(&run, half);
+    cluster.kill(cluster.leader());
+    has_printed(&run, 2 * half);
+    let grown_kib = peak_kib(run.child.id()) - before_kib;
+    assert!(grown_kib < 32 << 10, "{grown_kib} KiB");
+    end.open();
+    assert_eq!(run.code(), 7);
+    assert_eq!(fs::read_to_string(&run.outputs[1]).unwrap(), "half\nhalf\n");
+    let expected = fs::read(home(&cluster).join("random")).unwrap();
+    let (mut printed, mut part) = (File::open(&run.outputs[0]).unwrap(), expected.clone());
+    assert_eq!(printed.metadata().unwrap().len(), 2 * half * 1_000_000);
+    for _ in 0..2 * half {
+        printed.read_exact(&mut part).unwrap();
+        assert!(part == expected);
+    }
+}
+
+#[test]
+fn restart_after_output_is_not_a_success() {
+    let mut cluster = Cluster::start("run restart", 3, &[]);
+    let mut run =
+        Shell::run(&cluster, "", "echo $RAFTQ_ATTEMPT; [ $RAFTQ_ATTEMPT = 2 ] || sleep 600");
+    run.wait_for("1\n");
+    cluster.kill(runner(&cluster, ID, 1));
+    let (code, [stdout, stderr]) = (run.code(), run.texts());
+    assert_eq!((code, stdout.as_str()), (125, "1\n2\n"), "{stderr}");
+    assert!(stderr.contains("has restarted"), "{stderr}");
+    let silent =
+        "raftq run --retries 1 --backoff 0s -- sh -c '[ $RAFTQ_ATTEMPT = 2 ] && echo done'";
+    assert_eq!(bash(&cluster, silent), (0, "done\n".into(), String::new()));
+}
+
+#[test]
+fn signal_cancels_the_job_and_its_last_output_is_printed() {
+    for signal in [Signal::INT, Signal::TERM] {
+        let cluster = Cluster::start("run signal", 1, &[]);
+        let script = "trap 'echo stopping; exit' TERM; echo started; sleep 600 & wait";
+        let mut run = Shell::run(&cluster, "--kill-after 1m", script);
+        run.wait_for("started\n");
+        kill_process(Pid::from_child(&run.child), signal).unwrap();
+        assert_eq!(run.code(), 128 + signal.as_raw());
+        assert_eq!(run.texts(), ["started\nstopping\n", ""]);
+        assert_eq!(cluster.json(&["get", ID])["status"], "cancelled");
+    }
+}
+
+#[test]
+fn other_endings_have_a_code_and_a_reason() {
+    let cluster = Cluster::start("run endings", 1, &["--output-keep", "0"]);
+    for (line, expected, reason) in [
+        ("$R no-such-program", 127, "cannot start"),
+        ("$R ./random", 126, "cannot start"),
+        ("raftq run --chdir /no/such/dir -- true", 125, "in the directory"),
+        ("raftq run --job-timeout 100ms -- sleep 600", 124, "timed out"),
+        ("raftq run --timeout 3s --tag none -- true", 124, "timed out"),
+        ("$R sh -c 'raftq cancel $RAFTQ_JOB_ID; sleep 600'", 125, "was cancelled"),
+        ("$R seq 100000", 125, "is incomplete"),
+        ("$R echo >/dev/full", 125, "cannot write to stdout"),
+        ("head -c 65537 random | $R cat", 2, "64 KiB"),
+        ("raftq run echo", 2, "after two dashes"),
+    ] {
+        let (code, _, stderr) = bash(&cluster, line);
+        assert!(code == expected && stderr.contains(reason), "{line}: {code}: {stderr}");
+    }
+    assert_eq!(cluster.ok(&["list", "--status", "pending", "--json"]), "");
+    let short = bash(&cluster, "$R sh -c 'echo a; sleep 0.5; echo b >&2'");
+    assert_eq!(short, (0, "a\n".into(), "b\n".into()), "short output needs no file");
+}
+
+#[test]
+fn likely_secrets_are_left_out_and_named() {
+    let cluster = Cluster::start("run secrets", 1, &[]);
+    let variables = "export MY_TOKEN=hunter2 DB=pg://me:hunter2@db API_KEY=given PLAIN={a}";
+    let script = "echo ${MY_TOKEN-no} ${DB-no} $API_KEY $PLAIN ${PWD##*/}";
+    for verb in [
+        format!("run --env API_KEY -- sh -c '{script}'"),
+        format!("submit --here --wait --env API_KEY -- sh -c '{script}'"),
+        format!("submit --here --wait --env API_KEY --lines <<<'{script}'"),
+    ] {
+        let (code, stdout, stderr) = bash(&cluster, &format!("{variables}; raftq {verb}"));
+        assert_eq!((code, stdout.as_str()), (0, "no no given {a} my files\n"), "{verb}: {stderr}");
+        assert!(stderr.contains("MY_TOKEN") && stderr.contains("DB"), "{stderr}");
+        assert!(!stderr.contains("API_KEY") && !stderr.contains("hunter2"), "{stderr}");
+    }
+    assert!(!cluster.ok(&["list", "--json"]).contains("hunter2"));
+}
