@@ -57,7 +57,7 @@ const SETUP_BYTES: usize = 192;
 const VARIABLE_BYTES: usize = 128;
 
 /// The overhead of an output path in bytes.
-const PATH_BYTES: usize = 32;
+const PATH_BYTES: usize = 96;
 
 /// Maximum length of a variable name in an error message.
 const QUOTED_CHARS_MAX: usize = 64;
@@ -316,6 +316,11 @@ impl Setup {
     fn output_paths(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let paths = [("stdout", &self.stdout_path), ("stderr", &self.stderr_path)];
         paths.into_iter().filter_map(|(name, path)| Some((name, path.as_deref()?)))
+    }
+
+    /// Returns whether a worker below level 9 would ignore a part of this setup.
+    pub(crate) fn needs_new_worker(&self) -> bool {
+        self.has_env_list() || self.output_paths().next().is_some()
     }
 
     fn has_env_list(&self) -> bool {

@@ -31,6 +31,18 @@ pub(crate) struct Attempt {
     pub(crate) body: Body,
 }
 
+/// A directory that cannot exist. A worker quotes it in the attempt's error.
+const WORKER_TOO_OLD: &str = "/dev/null/(upgrade this worker: the job needs level 9)";
+
+/// Returns the keys `setup` and `full_setup`. A worker below level 9 would run a command without
+/// the options that it does not know, so it sees only a setup that cannot start.
+fn encoded_setups(setup: Option<Arc<Setup>>) -> (Option<Arc<Setup>>, Option<Arc<Setup>>) {
+    if setup.as_ref().is_some_and(|setup| setup.needs_new_worker()) {
+        return (Setup { chdir: Some(WORKER_TOO_OLD.into()), ..Setup::default() }.shared(), setup);
+    }
+    (setup, None)
+}
+
 /// Declares [`JobDetails`] and [`AttemptBody`] from one row per detail: its name, type and default,
 /// and the function that recognizes the default, which is not encoded.
 macro_rules! details {
@@ -57,6 +69,9 @@ macro_rules! details {
             timeout_ms: Option<u64>,
             #[serde(default, skip_serializing_if = "Option::is_none")]
             setup: Option<Arc<Setup>>,
+            /// Replaces `setup`: see [`encoded_setups`].
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            full_setup: Option<Arc<Setup>>,
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             clean: bool,
             $(#[serde(default, skip_serializing_if = $is_none)] $name: $type,)*
@@ -68,15 +83,19 @@ macro_rules! details {
                 let Attempt { id, queue, attempt, fence, timeout_ms, setup, clean, details, body } =
                     whole;
                 let JobDetails { $($name,)* } = details;
-                Self { id, queue, attempt, fence, timeout_ms, setup, clean, $($name,)* body }
+                let (setup, full_setup) = encoded_setups(setup);
+                Self {
+                    id, queue, attempt, fence, timeout_ms, setup, full_setup, clean, $($name,)* body
+                }
             }
         }
 
         impl From<AttemptBody> for Attempt {
             fn from(encoded: AttemptBody) -> Self {
                 let AttemptBody {
-                    id, queue, attempt, fence, timeout_ms, setup, clean, $($name,)* body
+                    id, queue, attempt, fence, timeout_ms, setup, full_setup, clean, $($name,)* body
                 } = encoded;
+                let setup = full_setup.or(setup);
                 let details = JobDetails { $($name,)* };
                 Self { id, queue, attempt, fence, timeout_ms, setup, clean, details, body }
             }
