@@ -51,7 +51,8 @@ completions() { "$program" completions "$1" | install -D -m 644 /dev/stdin "usr/
 
 install -D -s "$program" usr/bin/raftq
 put lib/systemd/system "$here"/*.service
-put etc/raftq "$here"/debian/*.toml
+install -d etc/raftq
+put usr/share/raftq "$here"/debian/*.toml
 put usr/share/raftq "$here"/monitoring/{alerts.yml,dashboard.json} "$repo/scripts/raftq.py"
 put usr/share/doc/raftq "$repo"/{README,wire-spec}.md
 put usr/share/doc/raftq/docs "$repo"/docs/*.{md,png,svg}
@@ -65,7 +66,6 @@ completions zsh zsh/vendor-completions/_raftq
 completions fish fish/vendor_completions.d/raftq.fish
 
 install -D -t DEBIAN "$here"/debian/{postinst,prerm,postrm}
-printf '/%s\n' etc/raftq/* >DEBIAN/conffiles
 find lib usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums
 libraries=$(cd "$work" && dpkg-shlibdeps -O debian/raftq/usr/bin/raftq | sed -n 's/^shlibs:Depends=/, /p')
 # procps has the /bin/kill of the unit's reload.

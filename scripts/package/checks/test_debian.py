@@ -1,6 +1,7 @@
 """The package and its units, unpacked. trial.sh installs and runs them."""
 
 import configparser
+import os
 import re
 from pathlib import Path
 
@@ -9,13 +10,14 @@ from common import PACKAGE, RAFTQ, REPO, Case, run, stop_seconds
 
 class Debian(Case):
     root: Path
+    package: str
 
     @classmethod
     def setUpClass(cls) -> None:
         super().setUpClass()
         cls.root = cls.dir / "root"
-        package = run(PACKAGE / "deb.sh", "--program", RAFTQ, "--out", cls.dir).splitlines()[-1]
-        run("dpkg-deb", "--raw-extract", package, cls.root)
+        cls.package = run(PACKAGE / "deb.sh", "--program", RAFTQ, "--out", cls.dir).splitlines()[-1]
+        run("dpkg-deb", "--raw-extract", cls.package, cls.root)
 
     def unit(self, name: str) -> configparser.ConfigParser:
         unit = configparser.ConfigParser(interpolation=None)
@@ -27,15 +29,54 @@ class Debian(Case):
                      "zsh/vendor-completions/_raftq", "fish/vendor_completions.d/raftq.fish", "raftq/alerts.yml",
                      "raftq/dashboard.json", "doc/raftq/copyright", "doc/raftq/docs/service.md"]:
             self.assertGreater((self.root / "usr/share" / name).stat().st_size, 100, name)
-        self.assertEqual((self.root / "DEBIAN/conffiles").read_text().split(),
-                         [f"/etc/raftq/{name}.toml" for name in ("commands", "raftq", "worker")])
+        self.assertFalse((self.root / "DEBIAN/conffiles").exists())
         self.assertIn("libc6", (self.root / "DEBIAN/control").read_text())
+
+    def dpkg(self, root: Path, *words: str | Path) -> None:
+        """Runs dpkg on a directory, without input. The programs that concern users do nothing."""
+        mocks = root / "mocks"
+        if not mocks.exists():
+            for name in ["mocks", "var/lib/dpkg", "var/lib/raftq", "var/lib/raftq-commands", "var/lib/raftq-worker"]:
+                (root / name).mkdir(parents=True)
+            for name, body in {"getent": "", "runuser": "", "id": f"echo {os.getegid()}"}.items():
+                (mocks / name).write_text(f"#!/bin/sh\n{body}\n")
+                (mocks / name).chmod(0o755)
+        run("sh", "-c", 'exec dpkg "$@" </dev/null', "sh", f"--root={root}", f"--log={root}/log",
+            "--force-script-chrootless,not-root,depends", *words, env={"PATH": f"{mocks}:/usr/sbin:/usr/bin:/sbin:/bin"})
+
+    def test_p12_an_upgrade_asks_nothing_and_keeps_the_settings(self) -> None:
+        names = ["commands.toml", "raftq.toml", "worker.toml"]
+        # These releases had conffiles.
+        for version, conffiles in [("0.2.0", names[1:]), ("0.3.0", names), ("", [])]:
+            root, old = self.dir / f"upgrade{version}", self.dir / f"old{version}"
+            if version:
+                (old / "etc/raftq").mkdir(parents=True)
+                (old / "DEBIAN").mkdir()
+                (old / "DEBIAN").chmod(0o755)
+                control = (self.root / "DEBIAN/control").read_text()
+                (old / "DEBIAN/control").write_text(re.sub(r"(?m)^Version: .*", f"Version: {version}", control))
+                (old / "DEBIAN/conffiles").write_text("".join(f"/etc/raftq/{name}\n" for name in conffiles))
+                for name in conffiles:
+                    (old / "etc/raftq" / name).write_text("slots = 1\n")
+                run("dpkg-deb", "--build", old, f"{old}.deb")
+            self.dpkg(root, "--install", f"{old}.deb" if version else self.package)
+            (root / "etc/raftq/raftq.toml").write_text("id = 2\n")
+            before = {file.name: file.read_text() for file in (root / "etc/raftq").iterdir()}
+            self.dpkg(root, "--install", self.package)
+            templates = {name: (PACKAGE / "debian" / name).read_text() for name in names}
+            self.assertEqual({file.name: file.read_text() for file in (root / "etc/raftq").iterdir()}, templates | before)
+            for name in set(names) - set(conffiles):
+                self.assertEqual((root / "etc/raftq" / name).stat().st_mode & 0o777, 0o640)
+            self.dpkg(root, "--remove", "raftq")
+            self.assertEqual((root / "etc/raftq/raftq.toml").read_text(), "id = 2\n")
+            self.dpkg(root, "--purge", "raftq")
+            self.assertFalse((root / "etc/raftq").exists())
 
     def test_config_files_are_valid(self) -> None:
         check = [str(self.root / "usr/bin/raftq"), "config", "check"]
-        run(*check, self.root / "etc/raftq/raftq.toml", "--", "--command-dir", self.dir)
-        self.assertIn("raftq worker", run(*check, self.root / "etc/raftq/commands.toml", "--", "--command-dir", self.dir))
-        run(*check, "--worker", self.root / "etc/raftq/worker.toml", "--", "--queue", "q", "--exec", "cat")
+        run(*check, self.root / "usr/share/raftq/raftq.toml", "--", "--command-dir", self.dir)
+        self.assertIn("raftq worker", run(*check, self.root / "usr/share/raftq/commands.toml", "--", "--command-dir", self.dir))
+        run(*check, "--worker", self.root / "usr/share/raftq/worker.toml", "--", "--queue", "q", "--exec", "cat")
 
     def test_systemd_has_nothing_to_say_about_the_units(self) -> None:
         for unit in (self.root / "lib/systemd/system").iterdir():
@@ -48,7 +89,7 @@ class Debian(Case):
         for name, config in [("raftq", "raftq.toml"), ("raftq-commands", "commands.toml"), ("raftq-worker", "worker.toml")]:
             service = self.unit(name)["Service"]
             self.assertEqual((service["KillMode"], service["OOMPolicy"]), ("mixed", "continue"))
-            needed = stop_seconds((self.root / "etc/raftq" / config).read_text())
+            needed = stop_seconds((self.root / "usr/share/raftq" / config).read_text())
             self.assertGreater(int(service["TimeoutStopSec"]), needed)
 
     def test_a_restart_of_the_node_does_not_stop_the_command_worker(self) -> None:
@@ -58,7 +99,11 @@ class Debian(Case):
         self.assertNotEqual(unit["Service"]["User"], self.unit("raftq")["Service"]["User"])
 
     def test_p3_the_watchdog_is_patient(self) -> None:
-        self.assertGreaterEqual(int(self.unit("raftq")["Service"]["WatchdogSec"]), 30)
+        for name in ["raftq", "raftq-commands", "raftq-worker"]:
+            service = self.unit(name)["Service"]
+            self.assertGreaterEqual(int(service["WatchdogSec"]), 30)
+            self.assertEqual((service["Type"], service["ExecReload"]), ("notify", "/bin/kill -HUP $MAINPID"))
+            self.assertIn("pids", service["Delegate"].split())
 
     def test_p4_no_restarts_for_ever(self) -> None:
         unit = self.unit("raftq")
