@@ -215,7 +215,7 @@ class Container(Case):
         token = re.search(r"^\S+$", run(RAFTQ, "token", "add", "pods", "--role", "worker", "--commands", env=env), re.MULTILINE)
         assert token
         worker = self.start_worker(voter, token[0])
-        printed = run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "sh", "-ec", '"$0" progress 50; pwd', RAFTQ, env=env)
+        printed = run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--need", "mem=100MiB", "--", "sh", "-ec", '"$0" progress 50; pwd', RAFTQ, env=env)
         self.assertIn(str(self.root / "worker/work"), printed)
         [name] = [json.loads(line)["id"] for line in run(RAFTQ, "workers", "--json", env=env).splitlines()]
         self.assertTrue(name.startswith(socket.gethostname()[:50]), name)

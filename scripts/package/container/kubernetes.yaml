@@ -22,7 +22,10 @@ data:
     data = "/data/worker"
     command-dir = "/work"
     slots = 4
-    # A command that outlasts this when its pod is deleted restarts on another worker.
+    # What jobs can ask for with --need mem: most of the container's limit.
+    resource = ["mem=auto"]
+    # A command that outlasts this when its pod is deleted restarts on another worker. This time
+    # includes its --kill-after.
     grace = "30s"
   # Starts the node of the pod $POD. The arguments are further flags.
   start.sh: |
@@ -191,7 +194,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       containers:
-        # No probes: a worker accepts no connections from the network, and must outlast an outage of the voters.
+        # No probes: a worker has no port, and `raftq health` cannot start while a command leaks processes.
         - name: raftq
           image: raftq:0.3.0
           command: [raftq, worker, --config, /etc/raftq/worker.toml]
