@@ -20,6 +20,11 @@ export interface JobInfo {
   /** The number of the latest attempt, from 1. */
   attempt: number;
   error: string | null;
+  /**
+   * Why the job did not complete or, while it is unfinished, why its last attempt failed, such as
+   * `timeout` or `worker_lost`. A task's exception is `error`. Nodes up to 0.3.0 report no cause.
+   */
+  cause?: string;
   progress: { percent: number; note: string } | null;
   meta: Record<string, string>;
   /** What the last finished attempt logged, and its stack trace if it failed. */

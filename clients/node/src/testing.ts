@@ -436,6 +436,7 @@ export class MemoryQueue implements Backend, TestQueue {
     const { retries = 0, backoff = 1000, backoffMax = 600_000 } = entry.job;
     const retryIn = (ms: number) => {
       entry.info.status = 'pending';
+      entry.info.cause = causeOf(outcome.error ?? '');
       entry.dueMs = this.#nowMs + ms;
     };
     if ('output' in outcome) {
@@ -454,6 +455,14 @@ export class MemoryQueue implements Backend, TestQueue {
 
   #finish(entry: Entry, status: JobInfo['status'], error: string | null): void {
     Object.assign(entry.info, { status, error, finishedAt: this.now });
+    if (status === 'completed') delete entry.info.cause;
+    else entry.info.cause = status === 'cancelled' ? status : causeOf(error ?? '');
     entry.finishOrder = ++this.#finishes;
   }
+}
+
+/** Classifies the errors that the test queue can have, as a cluster does. */
+function causeOf(error: string): string {
+  if (error.startsWith('timed out after ')) return 'timeout';
+  return error.startsWith('prerequisite ') ? 'prerequisite' : 'error';
 }

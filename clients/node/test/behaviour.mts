@@ -168,7 +168,8 @@ export const CASES: Record<string, Case> = {
       return 'late';
     });
     return async () => {
-      assert.equal((await failure(await task.submit())).error, 'timed out after 20 ms');
+      const { error, cause } = await failure(await task.submit());
+      assert.deepEqual([error, cause], ['timed out after 20 ms', 'timeout']);
     };
   },
 

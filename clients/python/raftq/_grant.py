@@ -7,6 +7,10 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 _PREFIX = "RAFTQ_RESOURCE_"
+_CUDA = "CUDA_VISIBLE_DEVICES"
+
+# AMD's runtime prefers this variable to CUDA's, and may take an empty one for unset.
+_HIP = "HIP_VISIBLE_DEVICES"
 
 
 class Grant(NamedTuple):
@@ -18,6 +22,9 @@ class Grant(NamedTuple):
     def export(self) -> None:
         for name in [name for name in os.environ if name.startswith(_PREFIX)]:
             del os.environ[name]
+        if _CUDA in self.variables:
+            os.environ.setdefault("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
+            os.environ.pop(_HIP, None)
         os.environ.update(self.variables)
 
 
@@ -31,5 +38,21 @@ def grant_of(
     if isinstance(offered.get("gpu"), list):
         # CUDA rejects a list that has a device twice.
         gpus = dict.fromkeys(device for name, device in devices if name == "gpu")
-        variables["CUDA_VISIBLE_DEVICES"] = ",".join(gpus)
+        variables[_CUDA] = ",".join(gpus)
+        if not gpus:
+            variables[_HIP] = "-1"
     return Grant(variables, frozenset(devices))
+
+
+def gpu_warning(offered: Mapping[str, object]) -> str | None:
+    """Explains a declaration of GPUs that would not keep process tasks on their own devices."""
+    gpus = offered.get("gpu", offered.get("gpus"))
+    is_valid = isinstance(gpus, list) and all(
+        device.isdecimal() or device.startswith(("GPU-", "MIG-")) for device in gpus
+    )
+    if gpus is None or (is_valid and "gpu" in offered):
+        return None
+    return (
+        f"tasks get a valid {_CUDA} only from a resource named gpu that lists each index or UUID: "
+        "write for example gpu=0,1"
+    )

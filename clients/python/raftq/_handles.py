@@ -11,6 +11,7 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
 
 from ._backend import WAIT_GRACE_S, Backend, request_limit, unanswered
+from ._causes import cause_of
 from ._checkpoints import Checkpoint, checkpoint_of
 from ._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
 from ._errors import JobCancelled, JobFailed, ResultTimeout, failed_prerequisite, is_consequence
@@ -66,6 +67,8 @@ class JobInfo:
     started_at: datetime | None = None
     """The start of the last attempt."""
     finished_at: datetime | None = None
+    cause: str | None = None
+    """The kind of `error`, such as `timeout` or `worker_lost`. A task's exception is `error`."""
 
 
 def _time(ms: int | None) -> datetime | None:
@@ -91,6 +94,7 @@ def _info(job: Map) -> JobInfo:
         submitted_at=_time(job.get("created_ms")),
         started_at=_time(job.get("started_ms")),
         finished_at=_time(job.get("finished_ms")),
+        cause=cause_of(job),
     )
 
 

@@ -33,6 +33,7 @@ from ._core import (
     log,
 )
 from ._event_loop import CANCEL_CHECK_S, EventLoop
+from ._grant import gpu_warning
 from ._live_logs import LiveLogs
 from ._logs import FORMAT, JobLog, capturing
 from ._meta import ORIGIN, RELAY_TASK, SHARED_QUEUE, owner_of, visible
@@ -112,6 +113,8 @@ class TaskWorker:
         self._own_origin = f"python {app._identity.label} "
         self._loop = EventLoop()
         self._processes = ProcessPool(app, self._worker.resources)
+        if warning := gpu_warning(self._worker.resources):
+            log.warning("%s", warning)
 
     def run(self) -> None:
         logging.basicConfig(level=logging.INFO, format=FORMAT)

@@ -9,6 +9,7 @@ import unittest
 from unittest import mock
 
 import raftq
+from raftq._grant import gpu_warning
 from resource_tasks import app, environment, granted, hold
 from support import DEADLINE_S, Cluster, until
 
@@ -45,6 +46,12 @@ class Options(unittest.TestCase):
         for resources in [*offers, {"mem": ["a"]}]:
             with self.subTest(resources), self.assertRaisesRegex(ValueError, "invalid resources"):
                 raftq.Worker("127.0.0.1:1", resources=resources)
+
+    def test_gpus_that_cuda_cannot_read_cause_a_warning(self):
+        for valid in {}, {"gpu": ["0", "0"]}, {"gpu": ["GPU-8a2f"]}:
+            self.assertIsNone(gpu_warning(valid))
+        for slip in {"gpu": 2}, {"gpu": ["all"]}, {"gpu": ["0-1", "4-5"]}, {"gpus": ["0"]}:
+            self.assertIn("gpu=0,1", gpu_warning(slip))
 
     def test_the_test_queue_grants_amounts_or_the_first_devices(self):
         with app.testing():

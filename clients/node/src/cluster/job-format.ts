@@ -14,6 +14,7 @@ export interface JobBody {
   status: JobStatus;
   attempt: number;
   error: string | null;
+  cause?: string;
   output: string;
   stdout: string;
   stdout_cut?: boolean;
@@ -84,6 +85,7 @@ export function stored(job: JobBody): StoredJob {
   return {
     info: {
       id, task: meta.task ?? null, queue, group: job.group ?? null, status, attempt, error,
+      ...(job.cause === undefined ? {} : { cause: job.cause }),
       progress: progress ? { percent: progress.percent, note: progress.note } : null,
       meta: visibleMeta(meta), logs,
       createdAt: new Date(job.created_ms),
