@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use super::commands::{Process, cluster, result, workers};
+use super::commands::{Process, cluster, result, worker_token, workers};
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, path_with_raftq, quoted, until};
 use crate::support::service::{Logged, Manager, Running};
@@ -101,6 +101,7 @@ fn job_cannot_lengthen_a_stop_without_a_service_manager() {
 #[test]
 fn lines_have_priorities_only_if_stderr_is_the_journal() {
     let mut cluster = cluster("lifecycle journal", 1);
+    let token = worker_token(&cluster, "w");
     cluster.kill(1);
     let path = cluster.dir().join("journal");
     let log = |mut command: Command, inode_offset: u64, last_words: &str| {
@@ -114,7 +115,7 @@ fn lines_have_priorities_only_if_stderr_is_the_journal() {
         })
     };
     let mut exec = worker(&cluster, KINDS[1]);
-    exec.env("RAFTQ_TOKEN", "unused");
+    exec.env("RAFTQ_TOKEN", token);
     assert!(log(exec, 0, "do not inherit RAFTQ_TOKEN").starts_with("<4>["));
     assert!(log(worker(&cluster, &[]), 0, "worker --help").starts_with("<3>  For"));
     assert!(log(worker(&cluster, &[]), 1, "needs a queue").starts_with("raftq: "));
