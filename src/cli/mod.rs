@@ -383,7 +383,9 @@ fn await_leader_in_job(cli: &CommandLine, session: &Session) {
         | MainCommand::Cancel(_)
         | MainCommand::Logs(_)
         | MainCommand::Result(_)
+        | MainCommand::Run(_)
         | MainCommand::Submit(_)
+        | MainCommand::Update(_)
         | MainCommand::Wait(_) => true,
         _ => false,
     };
