@@ -434,9 +434,9 @@ export class MemoryQueue implements Backend, TestQueue {
 
   #settle(entry: Entry, outcome: Outcome): void {
     const { retries = 0, backoff = 1000, backoffMax = 600_000 } = entry.job;
+    if ('error' in outcome) entry.info.cause = causeOf(outcome.error);
     const retryIn = (ms: number) => {
       entry.info.status = 'pending';
-      entry.info.cause = causeOf(outcome.error ?? '');
       entry.dueMs = this.#nowMs + ms;
     };
     if ('output' in outcome) {
