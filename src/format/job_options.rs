@@ -636,7 +636,7 @@ pub(crate) fn json_for_copy(options: &Options) -> Map<String, Value> {
     for (name, _, value) in options.rows().filter(|(_, is_set, _)| *is_set) {
         let key = match name {
             "at_ms" | "after_failed" | "hold" | "replace" | "stdin_bytes" => continue,
-            "cron" | "slot_ms" | "failed_job" => continue,
+            "cron" | "slot_ms" | "failed_job" | "array_size" => continue,
             "delay_ms" => "in".into(),
             "timeout_ms" => "job-timeout".into(),
             "tags" => "tag".into(),

@@ -211,6 +211,13 @@ setup! {
     /// The file that receives the command's stderr. Requires level 9.
     stderr_path: Option<String> = None,
         payloads: false, cluster: false, level: PLACEMENT;
+    /// Makes a batch's callback an array of this many elements. Requires level 9.
+    array_size: Option<u32> = None,
+        payloads: true, cluster: true, level: PLACEMENT;
+    /// A hash of an array's elements, which is part of the array's identity.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    array_digest: Option<u64> = None,
+        payloads: true, cluster: true, level: PLACEMENT;
 }
 
 impl Setup {

@@ -301,6 +301,7 @@ impl Options {
         self.tags
             .fault()
             .or_else(|| self.setup.as_ref()?.fault())
+            .or_else(|| self.array_fault())
             .or_else(|| self.meta.fault())
             .or_else(|| keep_output_fault(self.keep_output?.into()))
             .or_else(|| on_failure_fault(self.on_failure.as_ref()?))
@@ -464,6 +465,8 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         need,
         stdout_path,
         stderr_path,
+        array_size,
+        array_digest: _,
         job: _,
     } = setup;
     let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));
@@ -479,6 +482,7 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         ("lease_ms", lease_ms.is_some(), Shown::Number(lease_ms.unwrap_or_default())),
         ("at_most_once", *at_most_once, Shown::Flag(*at_most_once)),
         ("slots", slots.is_some(), slots.shown()),
+        ("array_size", array_size.is_some(), array_size.shown()),
         ("need", !need.is_empty(), Shown::Text(need.as_str())),
         (
             "stdout_path",

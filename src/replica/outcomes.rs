@@ -10,6 +10,7 @@ use crate::jobs::command::{
     WorkerOutcome,
 };
 use crate::jobs::cron::CRONS_MAX;
+use crate::jobs::dependencies::array::HAS_OPEN_ELEMENTS;
 use crate::jobs::job::Status;
 use crate::jobs::lease::ForgetOutcome;
 use crate::queue::queues::RULED_QUEUES_MAX;
@@ -224,6 +225,9 @@ pub(super) fn checkpoint_written(outcome: &CheckpointOutcome) -> Reply {
 pub(super) fn cancelled(outcome: &CancelOutcome) -> Result<Status, Refusal> {
     match outcome {
         CancelOutcome::Cancelled => Ok(Status::Cancelled),
+        CancelOutcome::Ended(Status::Pending) => Err(Refusal::failed_precondition(format!(
+            "{HAS_OPEN_ELEMENTS}: cancel them first, or use `raftq cancel`"
+        ))),
         CancelOutcome::Ended(status) => {
             Err(Refusal::failed_precondition(format!("it had {} already", status.as_str())))
         }

@@ -1,5 +1,6 @@
 //! Job prerequisites and batch counts.
 
+pub(crate) mod array;
 pub mod inputs;
 pub(crate) mod workflow;
 

@@ -69,6 +69,9 @@ impl Machine {
         if job.status.is_final() || members.released || members.is_done() {
             return Err(SubmitOutcome::Untied(Untied::BatchEnded(callback)));
         }
+        if let Some(fault) = job.element_fault(new) {
+            return Err(SubmitOutcome::Invalid(fault));
+        }
         match self.waiter_among(callback, options.after.as_slice(), unfinished) {
             Ok(None) => Ok(resolved),
             Ok(Some(id)) => Err(SubmitOutcome::Invalid(cycle_of_member(new.id, callback, id))),
@@ -91,6 +94,9 @@ impl Machine {
         let (batch, policy) = (job.batch(), job.options().if_failed());
         let counted = u64::from(!is_planted(Bug::BatchEarly));
         self.count_member(batch, |members| members.open += counted);
+        if let Some((callback, _)) = batch {
+            self.close_if_whole(callback);
+        }
         if let Some((other, status)) = resolved.lost {
             self.decide(id, policy, other, status, events);
         }
@@ -128,7 +134,10 @@ impl Machine {
         order: u64,
         batch: Option<(JobId, u64)>,
     ) {
-        if self.dependencies.is_awaited(job) && self.stopping.get(job).is_none() {
+        if self.dependencies.is_awaited(job)
+            && self.stopping.get(job).is_none()
+            && !self.is_stopping_array(job)
+        {
             let below = self.next_sequence;
             self.dependencies.note(order, Due::Ended { job, status, below });
         }
@@ -277,6 +286,9 @@ impl Machine {
     fn release_callback(&mut self, callback: JobId, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&callback).filter(|job| is_releasable(job)) else { return };
         let Some(members) = job.members().filter(|_| !self.is_batch_suspended(job)) else { return };
+        if job.is_array() {
+            return self.finish_array(callback, events);
+        }
         let (policy, bad, all) =
             (job.options().if_failed(), members.ended_badly(), members.submitted());
         if bad == 0 || policy == AfterFailed::Run {

@@ -328,7 +328,10 @@ impl Machine {
     pub(in crate::queue) fn cancel(&mut self, id: JobId, events: &mut Vec<Event>) -> CancelOutcome {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
         let Some(job) = job else { return CancelOutcome::NotFound };
+        let has_open_elements = job.is_array() && job.members().is_some_and(|it| it.open > 0);
         let reason = match job.status {
+            // The elements would keep running, and are too many for one entry.
+            Status::Pending if has_open_elements => return CancelOutcome::Ended(job.status),
             Status::Pending => "cancelled while it waited",
             Status::Running => "cancelled while it ran",
             Status::Cancelled => return CancelOutcome::Cancelled,

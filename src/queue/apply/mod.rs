@@ -1,5 +1,6 @@
 //! How the commands of the log change the state machine.
 
+mod arrays;
 mod atomic_submit;
 mod bulk;
 mod change_feed;

@@ -276,6 +276,8 @@ impl Machine {
     ) -> RetryOutcome {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id)).map(Arc::clone);
         let Some(job) = job else { return RetryOutcome::NotFound };
+        // An array has nothing to run, so it always waits for its elements.
+        let ignores_after = ignores_after && !job.is_array();
         let waits_since_retry =
             job.extra.as_ref().is_some_and(|it| it.forgiven > 0 && it.is_tied_up());
         if ignores_after && job.status == Status::Pending && waits_since_retry {
@@ -306,6 +308,10 @@ impl Machine {
             return RetryOutcome::Retried;
         }
         self.update_block(id);
+        // An array follows its elements, unless another job has taken its unique key.
+        if let Some(array) = self.ended_array_of(&job) {
+            self.retry_one(array, RetryMode::default(), searches_left, orphans);
+        }
         if ignores_after {
             self.ignore_after(id);
         } else if let Some(other) = unmet.purged {

@@ -266,6 +266,7 @@ impl Machine {
         }
         if let Some(callback) = attempt.batch {
             self.check_batch(callback);
+            self.notify_if_array_stopped(callback);
         }
     }
 

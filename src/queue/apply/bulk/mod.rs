@@ -78,7 +78,9 @@ impl Machine {
                 operation.add(Record::Rejected((item, Rejection::Denied(id))));
                 continue;
             }
-            let is_deferred = is_planted(Bug::BulkInListOrder) && part.offset > 0;
+            let is_deferred = is_planted(Bug::BulkInListOrder) && part.offset > 0
+                // An array can be cancelled only after its elements.
+                || action == Action::Cancel && job.is_array();
             let position = Position { is_deferred, sequence: job.sequence, item };
             operation.add(Record::Remaining((position, id)));
             operation.add(Record::Queue(job.queue.clone()));

@@ -1,6 +1,7 @@
 //! The life of a job: submitting, dependencies, attempts, results and retention.
 
 mod after;
+mod arrays;
 mod atomic;
 mod bulk;
 mod checkpoints;

@@ -136,6 +136,10 @@ fn each_option_alone_reaches_a_worker() {
 fn each_setup_option_alone_reaches_a_worker() {
     let plain = received(Options::default());
     for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
+        // An array never runs.
+        if name.starts_with("array_") {
+            continue;
+        }
         let (mut setup, mut actual) = (Setup::default(), plain.clone());
         set_setup_option(name, &mut setup, &mut actual.details);
         assert_eq!(setup.payload_fault().is_none(), is_for_payloads, "{name}");

@@ -1,0 +1,43 @@
+//! Arrays: batches whose callback runs nothing, and stands for a fixed list of *elements*.
+
+use crate::jobs::options::Options;
+#[cfg(feature = "server")]
+use crate::types::JobId;
+
+/// Maximum number of elements of an array.
+pub(crate) const ELEMENTS_MAX: u32 = 100_000;
+
+/// How the refusal to cancel an array without its elements starts.
+pub(crate) const HAS_OPEN_ELEMENTS: &str = "the array has unfinished elements";
+
+/// Returns the id of the element at `position`, counted from 0. The ids of an array's elements
+/// share its time, and are consecutive. The multiplication separates arrays with similar ids.
+#[cfg(feature = "server")]
+pub(crate) fn element_id(array: JobId, position: u64) -> JobId {
+    const LOW_BITS: u128 = (1 << 80) - 1;
+    const MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39d;
+    let array = u128::from_be_bytes(array.0);
+    let low = array.wrapping_add(1).wrapping_mul(MULTIPLIER).wrapping_add(position.into());
+    JobId(((array & !LOW_BITS) | (low & LOW_BITS)).to_be_bytes())
+}
+
+impl Options {
+    /// Returns the number of elements, if these are the options of an array.
+    pub(crate) fn array_size(&self) -> Option<u32> {
+        self.setup.as_ref()?.array_size
+    }
+
+    /// Returns an error message if these options describe an invalid array.
+    pub(crate) fn array_fault(&self) -> Option<String> {
+        let size = self.array_size()?;
+        if !(1..=ELEMENTS_MAX).contains(&size) {
+            return Some(format!("an array has 1 to {ELEMENTS_MAX} elements, not {size}"));
+        }
+        let waits = !self.after.is_empty() || self.after_failed.is_some() || self.group.is_some();
+        (!self.hold || waits || self.replace).then(|| {
+            "an array requires `hold`, and cannot have `after`, `after_failed`, `group` or \
+             `replace`: set them on its elements"
+                .into()
+        })
+    }
+}

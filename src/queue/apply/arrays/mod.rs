@@ -1,0 +1,89 @@
+//! The rules that make an array's status follow its elements, from
+//! [`crate::types::Level::PLACEMENT`] on.
+//!
+//! An array accepts its elements only in order, so its count of members tells a client where an
+//! interrupted submit resumes, even if those members were purged.
+
+use crate::jobs::command::Event;
+use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::array::element_id;
+use crate::jobs::job::{NewJob, Status};
+use crate::queue::job::{End, Job};
+use crate::queue::machine::Machine;
+use crate::types::JobId;
+
+impl Job {
+    pub(in crate::queue) fn is_array(&self) -> bool {
+        self.options().array_size().is_some()
+    }
+
+    /// Returns an error message if this job is an array, and `new` is not its next element.
+    pub(super) fn element_fault(&self, new: &NewJob) -> Option<String> {
+        let members = self.members().filter(|_| self.is_array())?;
+        let is_nested = new.options.as_ref().is_some_and(|it| it.array_size().is_some());
+        let is_next = !members.closed && new.id == element_id(self.id, members.submitted());
+        (is_nested || !is_next).then(|| {
+            format!("job {} cannot join array {}: an array has fixed elements", new.id, self.id)
+        })
+    }
+}
+
+impl Machine {
+    /// Closes an array once all its elements have been submitted.
+    pub(super) fn close_if_whole(&mut self, id: JobId) {
+        let Some(job) = self.jobs.get(&id) else { return };
+        let size = job.options().array_size().map(u64::from);
+        if size.is_some() && size == job.members().map(Members::submitted) {
+            self.change(id, |job| job.with_members(|members| members.closed = true));
+        }
+    }
+
+    /// Finishes an array whose elements have all finished.
+    pub(super) fn finish_array(&mut self, id: JobId, events: &mut Vec<Event>) {
+        let Some(job) = self.jobs.get(&id) else { return };
+        let (Some(members), Some(size)) = (job.members(), job.options().array_size()) else {
+            return;
+        };
+        let (submitted, Members { failed, cancelled, .. }) = (members.submitted(), *members);
+        let counts = [(failed, "failed"), (cancelled, "cancelled")].into_iter();
+        let counts = counts.filter(|(count, _)| *count > 0);
+        let counts: Vec<String> = counts.map(|(count, word)| format!("{count} {word}")).collect();
+        let mut reason = format!("{} of {size} elements", counts.join(" and "));
+        if job.constraints().has_lost_member {
+            reason.push_str("; some of them were purged, so the array cannot complete");
+        }
+        let end = if submitted < u64::from(size) {
+            let reason = format!("only {submitted} of {size} elements were submitted");
+            End::decided(Status::Failed, &reason)
+        } else if failed > 0 {
+            End::decided(Status::Failed, &reason)
+        } else if cancelled > 0 {
+            End::decided(Status::Cancelled, &reason)
+        } else {
+            End { error: None, ..End::decided(Status::Completed, "") }
+        };
+        self.end(id, end, events);
+        // Releasing a pending job would make it ready for a worker, so this comes second.
+        self.change(id, |job| job.release_callback(true));
+    }
+
+    /// Returns the array of an element, if that array has failed or was cancelled.
+    pub(super) fn ended_array_of(&self, element: &Job) -> Option<JobId> {
+        let (id, sequence) = element.batch()?;
+        let array = self.jobs.get(&id).filter(|it| it.sequence < sequence && it.is_array())?;
+        matches!(array.status, Status::Failed | Status::Cancelled).then_some(id)
+    }
+
+    /// Returns whether a job is an array with a cancelled element that may still be running.
+    pub(super) fn is_stopping_array(&self, id: JobId) -> bool {
+        self.stopping.in_batch(id).is_some() && self.jobs.get(&id).is_some_and(|it| it.is_array())
+    }
+
+    /// Notifies the dependents of a cancelled array once its last element has stopped.
+    pub(super) fn notify_if_array_stopped(&mut self, id: JobId) {
+        let is_cancelled = |job: &Job| job.is_array() && job.status == Status::Cancelled;
+        if self.jobs.get(&id).is_some_and(|it| is_cancelled(it)) && !self.is_stopping_array(id) {
+            self.notify_dependents(id, Status::Cancelled);
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! An array's status follows its elements.
+
+use proptest::prelude::*;
+
+use crate::jobs::command::{Command, Pair, StatusUpdate, SubmitOutcome};
+use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::array::element_id;
+use crate::jobs::job::{NewJob, Status};
+use crate::jobs::options::Options;
+use crate::queue::tests::builders::{command_with, id, pair, verdict};
+use crate::queue::tests::rig::Rig;
+use crate::types::Level;
+
+const ARRAY: u64 = 1;
+
+fn element(position: u64) -> NewJob {
+    let job = command_with(0, Options { batch: Some(id(ARRAY)), ..Options::default() });
+    NewJob { id: element_id(id(ARRAY), position), ..job }
+}
+
+fn array(size: u32, submitted: u64) -> Rig {
+    let mut rig = Rig::restoring(Level::PLACEMENT).with_worker(4);
+    let setup = Setup { array_size: Some(size), ..Setup::default() }.shared();
+    rig.submit_all([command_with(ARRAY, Options { hold: true, setup, ..Options::default() })]);
+    rig.submit_all((0..submitted).map(element));
+    rig
+}
+
+/// Runs an element if it is pending.
+fn run(rig: &mut Rig, position: u64, completed: bool) {
+    let job = element(position).id;
+    if rig.assign(vec![Pair { job, ..pair(0, "w", 1) }]) == 1 {
+        let fence = rig.machine.job(job).unwrap().fence().unwrap();
+        rig.report(StatusUpdate { job, fence, verdict: verdict(completed) });
+    }
+}
+
+#[test]
+fn an_incomplete_array_never_completes() {
+    let rig = &mut array(3, 1);
+    run(rig, 0, true);
+    rig.apply(Command::PurgeJob(vec![element(0).id]));
+    assert_eq!(rig.status(ARRAY), Status::Pending);
+    assert!(matches!(rig.submit(element(2)), SubmitOutcome::Invalid(_)), "out of order");
+    rig.apply(Command::CloseBatch(id(ARRAY)));
+    assert_eq!(rig.status(ARRAY), Status::Failed);
+    assert_eq!(rig.error(ARRAY), "only 1 of 3 elements were submitted");
+}
+
+proptest! {
+    #[test]
+    fn status_follows_the_elements(steps in prop::collection::vec((0..6_u8, 0..2_u64), 0..16)) {
+        let rig = &mut array(2, 2);
+        for (step, position) in steps {
+            let ids = vec![element(position).id];
+            match step {
+                0 | 1 => run(rig, position, step == 0),
+                2 => drop(rig.apply(Command::CancelJob(ids))),
+                3 => drop(rig.apply(Command::RetryJob(ids))),
+                4 => drop(rig.apply(Command::RetryJobIgnoringAfter(vec![id(ARRAY)]))),
+                _ => drop(rig.apply(Command::CancelJob(vec![id(ARRAY)]))),
+            }
+            let all = [0, 1].map(|at| rig.machine.job(element(at).id).unwrap().status);
+            let order = [Status::Pending, Status::Failed, Status::Cancelled, Status::Completed];
+            let expected = order.into_iter().find(|it| all.contains(it)).unwrap();
+            prop_assert_eq!(rig.status(ARRAY), expected);
+            prop_assert!(!rig.scheduled().contains(&id(ARRAY)));
+        }
+    }
+}
