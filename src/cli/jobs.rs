@@ -2,6 +2,7 @@
 
 use clap::Args;
 
+use crate::cli::arrays;
 use crate::cli::show;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
@@ -286,7 +287,15 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let mut shown = 0;
     let mut seen = Exit::Ok;
-    let waited = wait_for_all(session, &ids, deadline, |id, result| {
+    let collector = Collector::start(session, &ids, true, deadline);
+    let followed = arrays::to_follow(&ids, session, deadline);
+    let follow = |at: usize| {
+        if let Some(id) = ids.get(at).filter(|id| followed.contains(*id)) {
+            arrays::follow(*id, session, deadline);
+        }
+    };
+    follow(0);
+    let waited = show_all(&collector, |id, result| {
         match result {
             Ok(job) => {
                 if is_open(job) {
@@ -302,7 +311,11 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
         }
         seen = worse(seen, exit_after(result));
         out.flush()?;
+        if let Ok(job) = result {
+            arrays::summarize(job, session);
+        }
         shown += 1;
+        follow(shown);
         Ok(())
     });
     waited.map_err(|failure| {

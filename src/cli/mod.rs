@@ -3,6 +3,7 @@
 //!
 //! Data goes to stdout and messages go to stderr. [`support::exit::Exit`] lists the exit codes.
 
+mod arrays;
 pub mod backup;
 pub mod batches;
 pub mod bench;
@@ -50,6 +51,7 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
+use crate::cli::arrays::StatusArgs;
 use crate::cli::backup::BackupArgs;
 use crate::cli::backup::recover::{RecoverArgs, run as recover};
 use crate::cli::batches::BatchArgs;
@@ -172,6 +174,8 @@ enum MainCommand {
     Run(RunArgs),
     /// Show a job's status and output.
     Get(GetArgs),
+    /// Print the status of jobs, one word each.
+    Status(StatusArgs),
     /// List jobs, oldest first.
     List(ListArgs),
     /// Wait until jobs have finished.
@@ -255,8 +259,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Jobs",
         &[
-            "submit", "run", "get", "list", "wait", "cancel", "run-now", "update", "logs",
-            "result", "inputs", "show", "why", "dead", "workflow",
+            "submit", "run", "get", "status", "list", "wait", "cancel", "run-now", "update",
+            "logs", "result", "inputs", "show", "why", "dead", "workflow",
         ],
     ),
     ("Queues and schedules", &["queue", "cron", "batch"]),
@@ -320,8 +324,13 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         }
         MainCommand::Show(args) => show::run(args, &session()?, out),
         MainCommand::Sim(args) => sim::run(args, json, out),
-        MainCommand::Submit(SubmitOptions { args, placement, here }) => {
+        MainCommand::Status(args) => arrays::status(args, &session()?, out),
+        MainCommand::Submit(SubmitOptions { args, placement, here, array }) => {
             let args = &submit::here::apply_if(*here, args)?;
+            if array.is_set() {
+                return submit::array::run(array, args, placement, &session()?, out)
+                    .map(Exit::code);
+            }
             placement.require_csv(args)?;
             match args.source() {
                 Some(file) => submit::batch::run_placed(file, args, placement, &session()?, out),
@@ -357,6 +366,7 @@ fn open_in_job(cli: &CommandLine) -> Option<Session> {
         | MainCommand::Cursor(_) => (&[][..], false),
         MainCommand::Inputs(args) if args.is_for_own_job() => (&[][..], false),
         MainCommand::Result(options) => (std::slice::from_ref(&options.args.id), false),
+        MainCommand::Status(args) => (&args.ids[..], false),
         MainCommand::Wait(args) => (&args.ids[..], false),
         MainCommand::Get(args) => (std::slice::from_ref(&args.id), true),
         MainCommand::Logs(options) => (std::slice::from_ref(&options.args.id), true),
@@ -384,6 +394,7 @@ fn await_leader_in_job(cli: &CommandLine, session: &Session) {
         | MainCommand::Logs(_)
         | MainCommand::Result(_)
         | MainCommand::Run(_)
+        | MainCommand::Status(_)
         | MainCommand::Submit(_)
         | MainCommand::Update(_)
         | MainCommand::Wait(_) => true,

@@ -93,6 +93,7 @@ fn is_shown(verb: &MainCommand) -> bool {
         MainCommand::Get(_)
         | MainCommand::List(_)
         | MainCommand::Show(_)
+        | MainCommand::Status(_)
         | MainCommand::Logs(_)
         | MainCommand::Watch(_)
         | MainCommand::Top(_)
@@ -135,8 +136,12 @@ fn report_parse_error(error: &clap::Error) -> Exit {
         narrate("Put the command after two dashes: raftq run -- echo hello");
     }
     let verb = about(ContextKind::InvalidSubcommand);
-    if ["status", "leader", "ready", "may-stop"].contains(&verb.as_str()) {
+    if ["leader", "ready", "may-stop"].contains(&verb.as_str()) {
         narrate(&format!("Did you mean: raftq cluster {verb}"));
+    }
+    let is_status = about(ContextKind::Usage).contains("raftq status");
+    if error.kind() == ErrorKind::MissingRequiredArgument && is_status {
+        narrate("Did you mean: raftq cluster status");
     }
     if error.kind() == ErrorKind::InvalidUtf8 {
         narrate(

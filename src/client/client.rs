@@ -384,7 +384,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been cancelled.
     pub async fn cancel(&self, ids: &[JobId]) -> Result<Vec<Result<Status, Refusal>>, Error> {
-        let results = self.change_jobs(Action::Cancel, ids).await?;
+        let results = self.cancel_with_elements(ids).await?;
         Ok(results.into_iter().map(|result| result.map(|()| Status::Cancelled)).collect())
     }
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 pub(in crate::cli) use crate::cli::dead::dependents::report_stale_results;
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, name_unchanged, show_changed};
 use crate::cli::show;
-use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::list_style::ListStyle;
@@ -20,7 +20,7 @@ use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
-use crate::client::bulk::Outline;
+use crate::client::bulk::{Elements, Outline};
 use crate::format::display::{counted_jobs, quote};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
@@ -191,9 +191,14 @@ enum Operation<'a> {
 }
 
 impl Operation<'_> {
-    fn send(self, ids: &[JobId], session: &Session) -> Result<Vec<Result<(), Failure>>, Failure> {
+    fn send(
+        self,
+        ids: &[JobId],
+        elements: &Elements,
+        session: &Session,
+    ) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
-            Self::Retry(mode, correction) => session.retry_in_mode(ids, mode, correction),
+            Self::Retry(mode, correction) => session.retry_in_mode(ids, elements, mode, correction),
             Self::Purge => session.purge(ids),
         }
     }
@@ -379,13 +384,18 @@ fn named(
         |status| deed.applies_to(status) || cancelled_too && status == Status::Cancelled;
     let stopped = |failure: &Failure| name_unchanged(ids, deed.done(), failure, session);
     let (mut checks, mut picked, mut tied) = (Vec::new(), Vec::new(), Vec::new());
-    let mut outlines = Vec::new();
+    let (mut outlines, mut arrays) = (Vec::new(), Vec::new());
     for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
         for found in session.get_all(chunk).inspect_err(stopped)? {
             checks.push(found.and_then(|job| {
-                if !applies_to(job.status) {
+                let is_array =
+                    deed != Operation::Purge && dependents::options(&job).array_size().is_some();
+                let has_failures = job.members.is_some_and(|members| members.failed > 0);
+                let is_partly_failed = is_array && job.status == Status::Pending && has_failures;
+                if !applies_to(job.status) && !is_partly_failed {
                     return Err(not_dead(&job, session));
                 }
+                arrays.extend(is_array.then_some((job.id, job.status)));
                 picked.push(job.id);
                 if deed.keeps_order() && dependents::options(&job).is_tied() {
                     tied.push(job.id);
@@ -398,7 +408,10 @@ fn named(
     if deed != Operation::Purge {
         purged_inputs::warn(outlines.iter(), session);
     }
-    let sent = deed.send(&picked, session).inspect_err(stopped)?;
+    let listing = session.async_client().elements_to_retry(&arrays, cancelled_too);
+    let elements =
+        session.told(crate::tasks::block_on(listing), Effect::Reads).inspect_err(stopped)?;
+    let sent = deed.send(&picked, &elements, session).inspect_err(stopped)?;
     let changed = picked.iter().zip(&sent).filter(|(_, result)| result.is_ok());
     let changed: Vec<JobId> = changed.map(|(id, _)| *id).collect();
     let mut sent = sent.into_iter();
@@ -407,6 +420,11 @@ fn named(
         check.and_then(|()| sent.next().unwrap_or_else(omitted)).map(|()| deed.word())
     });
     let exit = show_changed(ids.iter().copied().zip(results), deed.not_done(), session, out)?;
+    for (id, _) in arrays.iter().filter(|(id, _)| changed.contains(id)) {
+        let count = counted_jobs(elements.of(*id).len() as u64);
+        narrate(&format!("raftq: array {id}: retried {count}"));
+    }
+    tied.retain(|id| arrays.iter().all(|(array, _)| array != id));
     dependents::explain_blocked(&tied, session);
     deed.report(&changed, session);
     Ok(exit)
@@ -442,8 +460,9 @@ fn all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -
     for chunk in dead.chunks(deed.part_len()) {
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
         let ids = if is_purge { still_dead(chunk, session) } else { listed() };
-        let (results, ids) =
-            ids.and_then(|ids| Ok((deed.send(&ids, session)?, ids))).map_err(|failure| {
+        let (results, ids) = ids
+            .and_then(|ids| Ok((deed.send(&ids, &Elements::default(), session)?, ids)))
+            .map_err(|failure| {
                 let so_far = match done {
                     0 => failure.message,
                     _ => format!(

@@ -39,14 +39,14 @@ pub const SPOOL_BYTES_MAX: u64 = 4 << 30;
 const CHUNK_JOBS_MAX: usize = BATCH_JOBS_MAX;
 
 /// Maximum bytes per request. A job above this limit is sent alone, and always fits in a request.
-const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX / 4;
+pub(super) const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX / 4;
 
 /// Maximum number of jobs that `--wait` waits for. Each uses about 70 bytes. For later jobs, only
 /// the id is printed.
 const WAITED_MAX: usize = 10_000_000;
 
 /// Limits the search for matching workers to this many distinct requirements.
-const NEEDS_SHOWN_MAX: usize = 16;
+pub(super) const NEEDS_SHOWN_MAX: usize = 16;
 
 pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     run_placed(source, args, &NO_PLACEMENT, session, out)
@@ -64,8 +64,12 @@ pub(in crate::cli) fn run_placed(
     let mut input = Input::open(source)?;
     times::hold_now();
     // Validate the defaults here, to report an error once instead of for each line.
-    let options =
+    let mut options =
         resolve(args.options.clone(), source != Path::new("-")).map_err(Failure::usage)?;
+    if args.csv.is_some() {
+        // Each row has its own paths.
+        (options.stdout, options.stderr) = (None, None);
+    }
     options.options().map_err(Failure::usage)?;
     // With `--csv`, the group is a template, which must not become the default of a row.
     let group = options.group.clone().filter(|_| args.csv.is_none());
@@ -417,17 +421,17 @@ impl<'a> Sender<'a> {
 }
 
 /// Reads the payload that the cells of a table fill.
-fn payload_template(text: &str, args: &SubmitArgs) -> Result<String, Failure> {
+pub(super) fn payload_template(text: &str, args: &SubmitArgs) -> Result<String, Failure> {
     if text == "-" && args.source() == Some(Path::new("-")) {
         return Err(Failure::usage("stdin can be read only once: write --payload @FILE"));
     }
     String::from_utf8(submit::payload_bytes(text)?.into())
-        .map_err(|_binary| Failure::usage("with --csv, the payload must be UTF-8 text"))
+        .map_err(|_binary| Failure::usage("a payload with placeholders must be UTF-8 text"))
 }
 
 fn form(args: &SubmitArgs, placement: &Placement) -> Result<Form, Failure> {
     if args.csv.is_some() {
-        let JobOptions { unique, group, chdir, env, .. } = args.options.clone();
+        let JobOptions { unique, group, chdir, env, stdout, stderr, .. } = args.options.clone();
         let payload =
             args.payload.as_deref().map(|text| payload_template(text, args)).transpose()?;
         // Without a command, the rows become payloads, which only make sense in a named queue.
@@ -442,6 +446,8 @@ fn form(args: &SubmitArgs, placement: &Placement) -> Result<Form, Failure> {
             group,
             chdir,
             env,
+            stdout,
+            stderr,
             ..JobOptions::default()
         })));
     }

@@ -1,5 +1,6 @@
 //! The `submit` subcommand.
 
+pub(super) mod array;
 pub mod atomic;
 pub mod batch;
 pub mod batch_lines;
@@ -10,6 +11,7 @@ pub(super) mod local_options;
 mod past_start_times;
 mod payload_template;
 pub(super) mod placement;
+mod range;
 mod shell_lines;
 mod template;
 pub mod unique_conflicts;
@@ -56,6 +58,7 @@ Examples:
   raftq submit --tag gpu --priority 9 -- ./run   high priority, on a node with --tag gpu
   raftq submit --here --stdout log -- make       in this directory and environment
   raftq submit --after $A,$B -- ./merge          after both jobs have completed
+  raftq submit --array 1-99 -- ./sim {index}     99 jobs under one id
   raftq submit --csv a.csv -- ./convert {name}   one job per row
   raftq submit --lines commands.txt              one job per shell command
   raftq submit --batch jobs.jsonl --atomic       all jobs or none
@@ -131,8 +134,8 @@ pub struct SubmitArgs {
     /// by the cell in the column `name`. A cell is never split into words. Write {name?} to allow
     /// an empty cell.
     ///
-    /// Placeholders also work in --queue, --tag, --slots, --need, --meta and --payload. If the
-    /// payload is JSON, such as '{"to":"{email}"}', cells are escaped. With --queue and neither a
+    /// Placeholders also work in --queue, --tag, --slots, --need, --meta, --stdout, --stderr and
+    /// --payload. If the payload is JSON, such as '{"to":"{email}"}', cells are escaped. With --queue and neither a
     /// command nor --payload, each row becomes a payload: a JSON object of its cells.
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "id"])]
     pub csv: Option<PathBuf>,

@@ -53,6 +53,13 @@ impl PayloadTemplate {
         Ok(Self::Row(names.to_vec()))
     }
 
+    pub(super) fn word(&self) -> Option<&Word> {
+        match self {
+            Self::Row(_) => None,
+            Self::Json(word) | Self::Text(word) => Some(word),
+        }
+    }
+
     pub(super) fn uses_column(&self) -> bool {
         match self {
             Self::Row(_) => true,

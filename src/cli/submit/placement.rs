@@ -9,6 +9,7 @@ use std::str::FromStr;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::submit::SubmitArgs;
+use crate::cli::submit::array::ArrayArgs;
 use crate::cli::submit::here;
 use crate::cli::submit::word::Word;
 use crate::cli::support::exit::{Failure, narrate};
@@ -23,14 +24,17 @@ pub(in crate::cli) struct SubmitOptions {
     pub(in crate::cli) args: SubmitArgs,
     pub(in crate::cli) placement: Placement,
     pub(in crate::cli) here: bool,
+    pub(in crate::cli) array: ArrayArgs,
 }
 
 impl Args for SubmitOptions {
     fn augment_args(command: Command) -> Command {
+        let command = ArrayArgs::augment_args(command);
         Placement::allow(SubmitArgs::augment_args(command.arg(here::flag())))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
+        let command = ArrayArgs::augment_args_for_update(command);
         Placement::allow(SubmitArgs::augment_args_for_update(command.arg(here::flag())))
     }
 }
@@ -39,7 +43,8 @@ impl FromArgMatches for SubmitOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut args = SubmitArgs::from_arg_matches(matches)?;
         let placement = Placement::take(matches, &mut args);
-        Ok(Self { args, placement, here: matches.get_flag(here::FLAG) })
+        let array = ArrayArgs::from_arg_matches(matches)?;
+        Ok(Self { args, placement, here: matches.get_flag(here::FLAG), array })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

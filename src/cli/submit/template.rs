@@ -1,5 +1,6 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
+use crate::cli::submit::array::{INDEX, LINE};
 use crate::cli::submit::payload_template::PayloadTemplate;
 use crate::cli::submit::placement::Placement;
 use crate::cli::submit::word::{Word, columns, has_placeholder};
@@ -20,40 +21,17 @@ pub(in crate::cli) struct Template {
     unique: Option<Word>,
     group: Option<Word>,
     chdir: Option<Word>,
+    stdout: Option<Word>,
+    stderr: Option<Word>,
     env: Vec<(String, Word)>,
     placement: Placement<Word>,
 }
 
 impl Template {
-    pub(in crate::cli) fn new(
-        (pattern, placement): Pattern<'_>,
-        names: &[String],
-    ) -> Result<Self, String> {
-        let placement = placement.parse(names)?;
-        let word = |text: &str| Word::new(text, names);
-        let words = pattern.command.as_deref().unwrap_or_default();
-        let command: Vec<Word> = words.iter().map(|text| word(text)).collect::<Result<_, _>>()?;
-        let unique = pattern.unique.as_ref().map(|key| word(key.as_str())).transpose()?;
-        let group = pattern.group.as_ref().map(|name| word(name.as_str())).transpose()?;
-        let chdir = pattern.chdir.as_deref().map(word).transpose()?;
-        let mut env = Vec::new();
-        for Variable { name, value } in pattern.env.iter().flatten() {
-            if let Some(value) = value {
-                env.push((name.clone(), word(value)?));
-            }
-        }
-        let meta = pattern.meta.iter().flatten().map(|it| Ok((it.name.clone(), word(&it.value)?)));
-        let meta: Vec<(String, Word)> = meta.collect::<Result<_, String>>()?;
-        let payload = pattern
-            .command
-            .is_none()
-            .then(|| PayloadTemplate::new(pattern.payload.as_deref(), names))
-            .transpose()?;
-        let uses_column = (command.iter())
-            .chain([&unique, &group, &chdir].into_iter().flatten())
-            .chain(env.iter().chain(&meta).map(|(_, word)| word))
-            .chain(placement.values().map(|(_, word)| word))
-            .any(|word| word.column().is_some());
+    pub(in crate::cli) fn new(pattern: Pattern<'_>, names: &[String]) -> Result<Self, String> {
+        let template = Self::parse(pattern, names)?;
+        let Self { command, payload, unique, .. } = &template;
+        let uses_column = template.words().any(|word| word.column().is_some());
         if payload.as_ref().is_some_and(|payload| !payload.uses_column() && !uses_column) {
             return Err(format!(
                 "the payload uses no column: add a placeholder, as in `--payload '{{column}}'`\n{}",
@@ -74,6 +52,67 @@ impl Template {
                 columns(names)
             ));
         }
+        template.reject_code(pattern.0, names, |_| false)?;
+        Ok(template)
+    }
+
+    /// Parses the template of an array, whose cells are the index and, if `has_lines`, the line.
+    pub(super) fn for_array(pattern: Pattern<'_>, has_lines: bool) -> Result<Self, String> {
+        let names = [Some(INDEX), has_lines.then_some(LINE)].into_iter().flatten();
+        let names: Vec<String> = names.map(String::from).collect();
+        let template = Self::parse(pattern, &names)?;
+        template.reject_code(pattern.0, &names, |name| name == INDEX)?;
+        let payload = template.payload.as_ref().and_then(PayloadTemplate::word);
+        if has_lines && template.words().chain(payload).all(|word| word.column().is_none()) {
+            return Err("the job uses no line: add a placeholder, as in `-- ./run {line}`".into());
+        }
+        Ok(template)
+    }
+
+    fn parse((pattern, placement): Pattern<'_>, names: &[String]) -> Result<Self, String> {
+        let placement = placement.parse(names)?;
+        let word = |text: &str| Word::new(text, names);
+        let words = pattern.command.as_deref().unwrap_or_default();
+        let command: Vec<Word> = words.iter().map(|text| word(text)).collect::<Result<_, _>>()?;
+        let unique = pattern.unique.as_ref().map(|key| word(key.as_str())).transpose()?;
+        let group = pattern.group.as_ref().map(|name| word(name.as_str())).transpose()?;
+        let chdir = pattern.chdir.as_deref().map(word).transpose()?;
+        let mut env = Vec::new();
+        for Variable { name, value } in pattern.env.iter().flatten() {
+            if let Some(value) = value {
+                env.push((name.clone(), word(value)?));
+            }
+        }
+        let meta = pattern.meta.iter().flatten().map(|it| Ok((it.name.clone(), word(&it.value)?)));
+        let meta: Vec<(String, Word)> = meta.collect::<Result<_, String>>()?;
+        let payload = pattern
+            .command
+            .is_none()
+            .then(|| PayloadTemplate::new(pattern.payload.as_deref(), names))
+            .transpose()?;
+        let path =
+            |text: &Option<String>| text.as_ref().map(|it| Word::path(it, names)).transpose();
+        let (stdout, stderr) = (path(&pattern.stdout)?, path(&pattern.stderr)?);
+        Ok(Self { command, payload, meta, unique, group, chdir, stdout, stderr, env, placement })
+    }
+
+    /// Iterates over all words but the payload.
+    fn words(&self) -> impl Iterator<Item = &Word> {
+        let single = [&self.unique, &self.group, &self.chdir, &self.stdout, &self.stderr];
+        (self.command.iter())
+            .chain(single.into_iter().flatten())
+            .chain(self.env.iter().chain(&self.meta).map(|(_, word)| word))
+            .chain(self.placement.values().map(|(_, word)| word))
+    }
+
+    /// Rejects a command that would run a cell as code, unless the cell is known to be a number.
+    fn reject_code(
+        &self,
+        pattern: &JobOptions,
+        names: &[String],
+        is_number: fn(&str) -> bool,
+    ) -> Result<(), String> {
+        let words = pattern.command.as_deref().unwrap_or_default();
         let is_set =
             |name: &str| pattern.env.iter().flatten().any(|variable| variable.name == name);
         let mut variables = words
@@ -88,8 +127,8 @@ impl Template {
                  set the variable with --env {name}={{{name}}}"
             ));
         }
-        for (at, word) in command.iter().enumerate() {
-            let Some(name) = word.column() else { continue };
+        for (at, word) in self.command.iter().enumerate() {
+            let Some(name) = word.used_columns().find(|name| !is_number(name)) else { continue };
             if let Some(program) = runs_next_word(words.get(..at).unwrap_or_default()) {
                 let example = if program == "ssh" {
                     format!(r#"bash -c 'ssh -- "$1" ./program "${{2@Q}}"' bash HOST '{{{name}}}'"#)
@@ -102,7 +141,7 @@ impl Template {
                 ));
             }
         }
-        Ok(Self { command, payload, meta, unique, group, chdir, env, placement })
+        Ok(())
     }
 
     pub(in crate::cli) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
@@ -130,6 +169,8 @@ impl Template {
             unique: self.unique.as_ref().map(key).transpose()?,
             group: group.transpose()?,
             chdir: self.chdir.as_ref().map(fill).transpose()?,
+            stdout: self.stdout.as_ref().map(|it| it.fill_path(cells)).transpose()?,
+            stderr: self.stderr.as_ref().map(|it| it.fill_path(cells)).transpose()?,
             env: Some(self.env.iter().map(variable).collect::<Result<_, _>>()?),
             ..self.placement.fill(cells)?
         })

@@ -1,5 +1,6 @@
 //! Parses and fills the `{column}` placeholders in one word of a template.
 
+use crate::cli::submit::array::{INDEX, LINE};
 use crate::format::display::plain;
 
 /// Maximum columns listed in an error.
@@ -40,6 +41,13 @@ impl Word {
                 ]),
                 None if !is_name(name) => pieces.push(as_it_is),
                 None if is_doubled => pieces.push(Piece::Text(format!("{before}{inner}"))),
+                None if names.iter().all(|it| it == INDEX || it == LINE) => {
+                    return Err(format!(
+                        "unknown placeholder {{{name}}}: expected {{{}}}\n\
+                         If the braces are meant for the command, write {{{{{name}}}}}.",
+                        names.join("} or {")
+                    ));
+                }
                 None => {
                     return Err(format!(
                         "there is no column {{{name}}}\n{}\n\
@@ -54,8 +62,44 @@ impl Word {
         Ok(Self(pieces))
     }
 
+    /// Parses the path of an output file. Doubled braces and the placeholders that name no column
+    /// are left for the worker, which fills `{id}` and `{attempt}`.
+    pub(super) fn path(text: &str, names: &[String]) -> Result<Self, String> {
+        let (mut pieces, mut rest) = (Vec::new(), text);
+        while let Some((before, after)) = rest.split_once('{') {
+            let inner = after.split_once('}').filter(|_| !after.starts_with('{'));
+            let Some((inner, behind)) = inner else {
+                let is_doubled = after.starts_with('{');
+                pieces.push(Piece::Text([before, if is_doubled { "{{" } else { "{" }].concat()));
+                rest = after.strip_prefix('{').unwrap_or(after);
+                continue;
+            };
+            let name = inner.strip_suffix('?').unwrap_or(inner);
+            pieces.push(Piece::Text(before.into()));
+            pieces.push(match column(name, names)? {
+                Some(at) => Piece::Cell { at, name: name.into(), may_be_empty: name != inner },
+                None => Piece::Text(format!("{{{inner}}}")),
+            });
+            rest = behind;
+        }
+        pieces.push(Piece::Text(rest.into()));
+        Ok(Self(pieces))
+    }
+
+    /// Fills a [`Word::path`]. The braces of a cell are doubled, so that the cell stays text.
+    pub(super) fn fill_path(&self, cells: &[&str]) -> Result<String, String> {
+        self.fill_with(cells, |path, _, cell| {
+            path.push_str(&cell.replace('{', "{{").replace('}', "}}"));
+            Ok(())
+        })
+    }
+
     pub(super) fn column(&self) -> Option<&str> {
-        self.0.iter().find_map(|piece| match piece {
+        self.used_columns().next()
+    }
+
+    pub(super) fn used_columns(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|piece| match piece {
             Piece::Cell { name, .. } => Some(name.as_str()),
             Piece::Text(_) => None,
         })

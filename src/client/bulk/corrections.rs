@@ -1,6 +1,6 @@
 //! Changes the options of existing jobs, alone or as part of a retry.
 
-use crate::client::bulk::{Results, has_code};
+use crate::client::bulk::{Elements, Results, has_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::RetryMode;
@@ -10,18 +10,43 @@ use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 
 impl Client {
-    /// Changes the options of pending jobs.
+    /// Changes the options of pending jobs, and of the pending elements of arrays.
     pub(crate) async fn update_jobs(
         &self,
         ids: &[JobId],
         correction: &Correction,
     ) -> Result<Results, Error> {
-        self.correct(ids, correction, false).await
+        let elements = self.pending_elements(ids).await?;
+        let results = self.correct(&elements.expand(ids), correction, false).await?;
+        Ok(elements.collapse(ids, results))
+    }
+
+    /// Like [`Client::retry_with_elements`], but looks for the arrays among `ids` itself.
+    pub(crate) async fn retry_corrected(
+        &self,
+        ids: &[JobId],
+        correction: &Correction,
+        mode: RetryMode,
+    ) -> Result<Results, Error> {
+        let elements = self.elements_to_retry(&self.arrays_among(ids).await?, false).await?;
+        self.retry_with_elements(ids, &elements, correction, mode).await
+    }
+
+    /// Corrects and retries jobs, and the given elements of those that are arrays.
+    pub(crate) async fn retry_with_elements(
+        &self,
+        ids: &[JobId],
+        elements: &Elements,
+        correction: &Correction,
+        mode: RetryMode,
+    ) -> Result<Results, Error> {
+        let results = self.correct_and_retry(&elements.expand(ids), correction, mode).await?;
+        Ok(elements.collapse(ids, results))
     }
 
     /// Changes the options of failed or cancelled jobs, and then retries the jobs that were
     /// changed as one operation. A job keeps its new options even if its retry is rejected.
-    pub(crate) async fn retry_corrected(
+    async fn correct_and_retry(
         &self,
         ids: &[JobId],
         correction: &Correction,

@@ -1,5 +1,6 @@
 //! Cancels, retries, starts or purges any number of jobs as one operation.
 
+mod arrays;
 #[cfg(feature = "server")]
 mod blocked_retries;
 #[cfg(feature = "server")]
@@ -21,6 +22,8 @@ use crate::jobs::options::Options;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 
+#[cfg(feature = "server")]
+pub(crate) use crate::client::bulk::arrays::Elements;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::bulk::blocked_retries::Outline;
 

@@ -11,7 +11,7 @@ use crate::cli::support::addresses::{Origin, Target};
 use crate::cli::support::credentials;
 use crate::cli::support::exit::{Effect, Exit, Failure, exit_of, narrate};
 use crate::client::blocking::{Client, OutputReader, Watcher};
-use crate::client::bulk::Outline;
+use crate::client::bulk::{Elements, Outline};
 use crate::client::client::CallOptions;
 use crate::client::error::Error;
 use crate::client::job::new_id;
@@ -290,10 +290,11 @@ impl Session {
     pub(in crate::cli) fn retry_in_mode(
         &self,
         ids: &[JobId],
+        elements: &Elements,
         mode: RetryMode,
         correction: &Correction,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let changing = self.async_client().retry_corrected(ids, correction, mode);
+        let changing = self.async_client().retry_with_elements(ids, elements, correction, mode);
         self.each_written(crate::tasks::block_on(changing))
     }
 

@@ -3,7 +3,9 @@
 use maud::{Markup, html};
 
 use crate::client::bulk::Outline;
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::Status;
+use crate::jobs::job::correction::Correction;
 use crate::net::replica_queries;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -316,7 +318,10 @@ pub(super) async fn perform(
     let results: Vec<Result<(), Refusal>> = match operation {
         Operation::RunNow => client.run_now(&ids).await?,
         Operation::Retry => retry(call, &ids).await?,
-        Operation::Restart => client.restart(&ids).await?,
+        Operation::Restart => {
+            let mode = RetryMode { ignores_after: false, restarts: true };
+            client.retry_corrected(&ids, &Correction::default(), mode).await?
+        }
         Operation::Cancel => {
             client.cancel(&ids).await?.into_iter().map(|it| it.map(drop)).collect()
         }
@@ -356,8 +361,9 @@ pub(super) async fn with_stale_results(call: &Call, retried: &[JobId], message: 
 /// Retries jobs, except those that would block an ordered group. The results are in no order.
 async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Refusal> {
     let (client, listed) = (call.client(), ids.to_vec());
+    let (unchanged, mode) = (Correction::default(), RetryMode::default());
     if let [_] = ids {
-        return Ok(client.retry(ids).await?);
+        return Ok(client.retry_corrected(ids, &unchanged, mode).await?);
     }
     let outlines = move |machine: &Machine| {
         let jobs = listed.iter().filter_map(|id| machine.job(*id));
@@ -368,5 +374,9 @@ async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, R
     let skipped = client.blocked_retries(&jobs).await?;
     let rest: Vec<JobId> = ids.iter().copied().filter(|id| !skipped.contains_key(id)).collect();
     let refusal = |(id, why)| Err(Refusal::failed_precondition(format!("job {id}: {why}")));
-    Ok(skipped.into_iter().map(refusal).chain(client.retry(&rest).await?).collect())
+    let arrays = jobs.iter().filter(|job| job.options().array_size().is_some());
+    let arrays: Vec<_> = arrays.map(|job| (job.id, job.status)).collect();
+    let elements = client.elements_to_retry(&arrays, false).await?;
+    let retried = client.retry_with_elements(&rest, &elements, &unchanged, mode).await?;
+    Ok(skipped.into_iter().map(refusal).chain(retried).collect())
 }

@@ -1,0 +1,191 @@
+//! The `status` subcommand, and what `wait` says about an array.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::cli::jobs::ASKED_AT_ONCE_MAX;
+use crate::cli::submit::array::INDEX;
+use crate::cli::support::deadline::Deadline;
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
+use crate::cli::support::job_ids;
+use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::output::Out;
+use crate::cli::support::progress_line::Progress;
+use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::session::{REQUEST_TIME, Session, each};
+use crate::clock;
+use crate::format::display::plain;
+use crate::format::job_references::Named;
+use crate::format::json::{ChangedShape, FailedShape};
+use crate::jobs::dependencies::Members;
+use crate::jobs::duration::format_ms;
+use crate::jobs::job::{JobView, Status};
+use crate::types::JobId;
+use crate::wire::message::Filter;
+
+/// How often the progress of an array is read.
+const REFRESH: Duration = Duration::from_millis(500);
+
+/// Maximum failed elements that a summary reads.
+const SUMMARIZED_MAX: u32 = 1000;
+
+/// Maximum errors in a summary, and maximum indexes for each.
+const LISTED_MAX: usize = 10;
+
+/// Options of `status`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "Prints one word per id, in the order given: pending, running, completed, \
+    failed or cancelled. An array is pending until all its elements have finished. A job that \
+    does not exist or was purged is `unknown`, and the exit code is then 3. The status of a job \
+    does not affect the exit code.\n\nFor the status of the cluster: raftq cluster status")]
+pub(super) struct StatusArgs {
+    /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
+    /// output of `raftq list`.
+    #[arg(value_name = "ID", required = true)]
+    pub(super) ids: Vec<Named>,
+}
+
+pub(super) fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
+    let ids = job_ids::all(&args.ids, Purpose::Look(ReadArgs::default()), session)?;
+    let mut exit = Exit::Ok;
+    for part in ids.chunks(ASKED_AT_ONCE_MAX) {
+        let jobs =
+            session.told(session.client().wait(part, Some(Duration::ZERO)), Effect::Reads)?;
+        for (&id, job) in part.iter().zip(jobs) {
+            match each(job, Effect::Reads) {
+                Ok(job) if session.json() => {
+                    out.json(&ChangedShape::new(id, job.status.as_str()))?
+                }
+                Ok(job) => out.line(job.status.as_str())?,
+                Err(failure) => {
+                    narrate(&format!("raftq: job {id}: {}", failure.message));
+                    exit = worse(exit, failure.exit);
+                    match session.json() {
+                        true => out.json(&FailedShape::new(id, &failure.message))?,
+                        false => out.line("unknown")?,
+                    }
+                }
+            }
+        }
+    }
+    out.flush().map(|()| exit)
+}
+
+/// Returns the counts and the size of an array.
+fn counts(job: &JobView) -> Option<(Members, u64)> {
+    Some((job.members?, job.options.as_ref()?.array_size()?.into()))
+}
+
+/// Returns the arrays among the first `ids` whose progress a wait should show.
+pub(super) fn to_follow(ids: &[JobId], session: &Session, deadline: Deadline) -> BTreeSet<JobId> {
+    let first = ids.chunks(ASKED_AT_ONCE_MAX).next().filter(|_| io::stderr().is_terminal());
+    let limit = deadline.left_at_most(REQUEST_TIME);
+    let jobs = first.and_then(|ids| session.wait(ids, Duration::ZERO, limit).ok());
+    jobs.into_iter()
+        .flatten()
+        .flatten()
+        .filter(|job| counts(job).is_some())
+        .map(|it| it.id)
+        .collect()
+}
+
+/// Shows an array's progress until it has finished. The caller reports the result and any error.
+pub(super) fn follow(id: JobId, session: &Session, deadline: Deadline) {
+    let (mut progress, mut first) = (Progress::default(), None);
+    while !deadline.has_passed() {
+        let (wait, limit) = (deadline.left_at_most(REFRESH), deadline.left_at_most(REQUEST_TIME));
+        let job = match session.wait(&[id], wait, limit) {
+            Ok(jobs) => jobs.into_iter().flatten().find(|job| !job.status.is_final()),
+            Err(Failure { exit: Exit::Unreachable, .. }) => {
+                progress.clear();
+                std::thread::sleep(deadline.left_at_most(REFRESH));
+                continue;
+            }
+            Err(_) => None,
+        };
+        let Some((members, size)) = job.as_ref().and_then(counts) else { return };
+        let (now, finished) = (clock::monotonic(), members.submitted() - members.open);
+        let (since, before) = *first.get_or_insert((now, finished));
+        let pace = (finished.saturating_sub(before), now.saturating_sub(since));
+        progress.show(&describe_progress(&members, size, pace));
+    }
+}
+
+/// `pace` is a number of elements, and the time in which they finished.
+fn describe_progress(members: &Members, size: u64, (count, took): (u64, Duration)) -> String {
+    let finished = members.submitted() - members.open;
+    let mut text = format!("{finished} of {size} finished");
+    for (count, word) in [(members.failed, "failed"), (members.cancelled, "cancelled")] {
+        if count > 0 {
+            text.push_str(&format!(", {count} {word}"));
+        }
+    }
+    let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    let left_ms = took_ms.saturating_mul(size.saturating_sub(finished)).checked_div(count);
+    if members.submitted() < size {
+        text.push_str(&format!(", only {} submitted", members.submitted()));
+    } else if let Some(ms) = left_ms.filter(|ms| *ms > 0) {
+        text.push_str(&format!(", about {} left", format_ms(ms.div_ceil(1000) * 1000)));
+    }
+    text
+}
+
+/// Prints on stderr how far an array has come, and why its elements have failed.
+pub(super) fn summarize(job: &JobView, session: &Session) {
+    let Some((members, size)) = counts(job).filter(|_| job.status != Status::Completed) else {
+        return;
+    };
+    let (id, program) = (job.id, session.program());
+    let progress = describe_progress(&members, size, (0, Duration::ZERO));
+    narrate(&format!("raftq: array {id}: {progress}"));
+    if members.failed == 0 || !job.status.is_final() {
+        return;
+    }
+    let (status, limit) = (Some(Status::Failed), SUMMARIZED_MAX);
+    let filter = Filter { batch: Some(id), status, limit, ..Filter::default() };
+    // The counts above are the result, so a failed read only shortens the summary.
+    let failed = session.list(filter).map(|(jobs, _)| jobs).unwrap_or_default();
+    let mut by_error: BTreeMap<&str, Vec<&JobView>> = BTreeMap::new();
+    for element in &failed {
+        let error = element.error.as_deref().and_then(|it| it.lines().next());
+        by_error.entry(error.unwrap_or_default()).or_default().push(element);
+    }
+    let mut by_error: Vec<_> = by_error.into_iter().collect();
+    crate::collections::sort_by_key(&mut by_error, |(_, jobs)| usize::MAX - jobs.len());
+    let mut listed = 0;
+    for (error, jobs) in by_error.iter().take(LISTED_MAX) {
+        let indexes = jobs.iter().filter_map(|job| job.options.as_ref()?.meta.get(INDEX));
+        let indexes = indexes.take(LISTED_MAX).collect::<Vec<_>>().join(", ");
+        let more = if jobs.len() > LISTED_MAX { ", ..." } else { "" };
+        let first = jobs.first().map_or(id, |job| job.id);
+        narrate(&format!("  {}: index {indexes}{more} (first: {first})", plain(error)));
+        listed += jobs.len() as u64;
+    }
+    if listed < members.failed {
+        narrate(&format!("  and {} more", members.failed - listed));
+    }
+    narrate(&format!("  To list them:  {program} list --batch {id} --status failed"));
+    narrate(&format!("  To retry them: {program} dead retry {id}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_estimates_the_time_only_for_a_whole_array() {
+        let members = Members { open: 6, completed: 3, failed: 1, ..Members::default() };
+        let pace = (2, Duration::from_secs(4));
+        assert_eq!(
+            describe_progress(&members, 10, pace),
+            "4 of 10 finished, 1 failed, about 12s left"
+        );
+        assert_eq!(
+            describe_progress(&members, 20, pace),
+            "4 of 20 finished, 1 failed, only 10 submitted"
+        );
+    }
+}

@@ -1,0 +1,343 @@
+//! `submit --array` and `--each-line`: validates every element, then submits them under one id.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use crate::cli::jobs::{self, WaitArgs};
+use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, payload_template};
+use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::placement::Placement;
+use crate::cli::submit::template::Template;
+use crate::cli::submit::word::has_placeholder;
+use crate::cli::submit::{self, SubmitArgs, range};
+use crate::cli::support::deadline::Deadline;
+use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::support::output::Out;
+use crate::cli::support::progress_line::Count;
+use crate::cli::support::session::Session;
+use crate::cli::support::text_stream::TextStream;
+use crate::cli::workers::{self, Need};
+use crate::format::job_options::JobOptions;
+use crate::format::metadata::MetaEntry;
+use crate::format::{new_job, times};
+use crate::jobs::command_setup::Setup;
+use crate::jobs::dependencies::array::{ELEMENTS_MAX, element_id};
+use crate::jobs::job::{Body, NewJob};
+use crate::jobs::options::Options;
+use crate::queue::digest::Fold;
+use crate::types::{JobId, QueueName};
+use crate::wire::message::Submitted;
+use crate::wire::request::job_bytes_max;
+
+/// The placeholder and the metadata entry for an element's index.
+pub(in crate::cli) const INDEX: &str = "index";
+pub(super) const LINE: &str = "line";
+
+/// Maximum elements per request, and so per log entry.
+const CHUNK_JOBS_MAX: usize = 256;
+
+/// Maximum total size of the lines of `--each-line`, which are held in memory.
+const LINES_BYTES_MAX: usize = 256 << 20;
+
+/// The flags that make `submit` create an array.
+#[derive(Clone, Debug, Args)]
+pub(in crate::cli) struct ArrayArgs {
+    /// Submit one job per index, such as 1-100, 0-90:10 or 1,5,8-10, and print one id for them all.
+    ///
+    /// {index} is replaced wherever --csv replaces a column. The id works with wait, status,
+    /// cancel, dead retry and --after. With --wait, the command ends like `raftq wait ID`.
+    #[arg(long, value_name = "RANGE", conflicts_with = "each_line")]
+    #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
+    array: Option<String>,
+
+    /// Like --array, with one job per line of a file or stdin (-), skipping blank lines.
+    ///
+    /// {line} is the line, which is never split into words, and {index} is its number.
+    #[arg(long, value_name = "FILE|-")]
+    #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
+    each_line: Option<PathBuf>,
+}
+
+impl ArrayArgs {
+    pub(in crate::cli) fn is_set(&self) -> bool {
+        self.array.is_some() || self.each_line.is_some()
+    }
+
+    /// Returns each element's index and line.
+    fn values(&self) -> Result<Vec<[String; 2]>, Failure> {
+        let Some(path) = &self.each_line else {
+            let indexes = range::indexes(self.array.as_deref().unwrap_or_default());
+            let indexes = indexes.map_err(|why| rejected("--array", &why))?;
+            return Ok(indexes.into_iter().map(|index| [index, String::new()]).collect());
+        };
+        if path == Path::new("-") {
+            return read_lines(io::stdin().lock());
+        }
+        let file = File::open(path).map_err(|error| {
+            Failure::usage(format!("cannot read the lines from {}: {error}", path.display()))
+        })?;
+        read_lines(file)
+    }
+}
+
+fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
+    let (mut text, mut values, mut bytes) = (TextStream::new(source), Vec::new(), 0);
+    loop {
+        let number = text.line_number();
+        let fault = |why: &str| rejected(&format!("--each-line: line {number}"), why);
+        let Some(line) = text.line().map_err(|why| fault(&why))? else { break };
+        bytes += line.len() + 1;
+        if bytes > LINES_BYTES_MAX {
+            return Err(fault(&format!("the lines have more than {LINES_BYTES_MAX} bytes")));
+        }
+        if line.trim().is_empty() {
+            continue;
+        }
+        if values.len() == ELEMENTS_MAX as usize {
+            return Err(fault(&range::too_many()));
+        }
+        values.push([number.to_string(), line]);
+    }
+    // There would be no id to print, and an empty input often means that its producer has failed.
+    if values.is_empty() {
+        return Err(rejected("--each-line", "the input has no lines"));
+    }
+    Ok(values)
+}
+
+/// Every line of `why` after the first becomes a hint.
+fn rejected(place: &str, why: &str) -> Failure {
+    let mut lines = why.lines();
+    let first = lines.next().unwrap_or_default();
+    lines.fold(Failure::usage(format!("{place}: {first}; nothing was submitted")), Failure::hint)
+}
+
+/// Builds the elements of an array on demand.
+struct Plan {
+    id: JobId,
+    queue: QueueName,
+    /// The unfilled command or payload.
+    body: Body,
+    template: Template,
+    defaults: JobOptions,
+    values: Vec<[String; 2]>,
+}
+
+impl Plan {
+    fn new(array: &ArrayArgs, args: &SubmitArgs, placement: &Placement) -> Result<Self, Failure> {
+        if args.options.unique.as_ref().is_some_and(|key| has_placeholder(key.as_str())) {
+            return Err(Failure::usage(
+                "--unique applies to the whole array: remove its placeholder, or use --csv",
+            ));
+        }
+        let stdin = Some(Path::new("-"));
+        let reads_stdin = array.each_line.as_deref() == stdin;
+        if reads_stdin && args.payload.as_deref().map(Path::new) == stdin {
+            return Err(Failure::usage("stdin can be read only once: write --payload @FILE"));
+        }
+        let payload = args.payload.as_deref().map(|it| payload_template(it, args)).transpose()?;
+        let body = match &payload {
+            Some(text) => Body::Payload(text.clone().into()),
+            None => submit::body(args)?,
+        };
+        let command = payload.is_none().then(|| args.command.clone());
+        let pattern = JobOptions { command, payload, unique: None, ..args.options.clone() };
+        let has_lines = array.each_line.is_some();
+        let template = Template::for_array((&pattern, placement), has_lines)
+            .map_err(|why| rejected("invalid array", &why))?;
+        let is_stdin_free = !reads_stdin && args.payload.as_deref() != Some("-");
+        let id = args.id.unwrap_or_else(Session::new_id);
+        let defaults = JobOptions {
+            group: None,
+            unique: None,
+            unique_for: None,
+            unique_until: None,
+            in_batch: Some(id.into()),
+            ..resolve(args.options.clone(), is_stdin_free).map_err(Failure::usage)?
+        };
+        let queue = args.queue.clone();
+        Ok(Self { id, queue, body, template, defaults, values: array.values()? })
+    }
+
+    /// Iterates over the elements, starting at a position.
+    fn elements(&self, from: u64) -> impl Iterator<Item = Result<NewJob, Failure>> {
+        let rest = usize::try_from(from).ok().and_then(|from| self.values.get(from..));
+        (from..).zip(rest.unwrap_or_default()).map(|(at, [index, line])| {
+            let element = self.element(element_id(self.id, at), index, line);
+            element.map_err(|why| rejected(&format!("element {index}"), &why))
+        })
+    }
+
+    fn element(&self, id: JobId, index: &str, line: &str) -> Result<NewJob, String> {
+        let mut asked = resolve(self.template.fill(&[index, line])?, false)?;
+        asked.meta.get_or_insert_default().push(MetaEntry::new(INDEX.into(), index.into())?);
+        new_job::job(asked, id, &self.queue, &self.defaults)
+    }
+
+    /// Returns the array's own job. `digest` makes other elements under the same id a conflict.
+    fn own_job(&self, asked: &JobOptions, digest: u64) -> Result<NewJob, Failure> {
+        let fixed = asked.meta.iter().flatten().filter(|it| !has_placeholder(&it.value));
+        let own = JobOptions {
+            unique: asked.unique.clone(),
+            unique_for: asked.unique_for,
+            unique_until: asked.unique_until,
+            in_batch: asked.in_batch.clone(),
+            meta: Some(fixed.cloned().collect()),
+            hold: true,
+            ..JobOptions::default()
+        };
+        let own = own.options().map_err(Failure::usage)?.unwrap_or_default();
+        let array_size = u32::try_from(self.values.len()).ok();
+        let setup = Setup { array_size, array_digest: Some(digest), ..Setup::default() }.shared();
+        let options = Options::shared(Options { setup, ..Options::clone(&own) });
+        Ok(NewJob { id: self.id, queue: self.queue.clone(), body: self.body.clone(), options })
+    }
+}
+
+pub(in crate::cli) fn run(
+    array: &ArrayArgs,
+    args: &SubmitArgs,
+    placement: &Placement,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let inputs = [array.each_line.as_deref(), args.payload.as_deref().map(Path::new)];
+    let options = submit::with_full_ids(&args.options, inputs, session)?;
+    let args = &SubmitArgs { options, ..args.clone() };
+    times::hold_now();
+    let plan = Plan::new(array, args, placement)?;
+    let (mut digest, mut needs, mut bytes) = (Fold::new(b'a'), BTreeSet::new(), 0);
+    for element in plan.elements(0) {
+        let element = element?;
+        if let Some(fault) = element.fault() {
+            return Err(rejected("invalid array", &fault));
+        }
+        let encoded = rmp_serde::to_vec(&element);
+        digest.bytes(&encoded.map_err(|error| Failure::other(error.to_string()))?);
+        bytes += element.options.as_ref().map_or(0, |options| options.memory()) as u64;
+        if needs.len() < NEEDS_SHOWN_MAX {
+            needs.extend(Need::of(&element));
+        }
+    }
+    let digest = u64::try_from(digest.finish() >> 64).unwrap_or_default();
+    let own = plan.own_job(&args.options, digest)?;
+    // A token may not be allowed to read the limits.
+    if plan.values.len() > CHUNK_JOBS_MAX
+        && let Ok(limits) = session.limits()
+        && bytes > limits.resident_bytes_max
+    {
+        return Err(Failure::other(format!(
+            "the array needs at least {bytes} bytes, but the cluster's limit is {}; nothing was \
+             submitted",
+            limits.resident_bytes_max
+        ))
+        .hint("Split the array, pass fewer variables, or raise `cluster limits --resident-max`."));
+    }
+    let submitted = send(&plan, own, args, session)?;
+    submit::print_index(submitted.index, args);
+    if !args.wait {
+        submit::print_id(&submitted, session, out)?;
+    }
+    workers::warn_unserved(&needs, Deadline::after(session.limit()), session);
+    if !args.wait {
+        return Ok(Exit::Ok);
+    }
+    let id = submitted.id;
+    if io::stderr().is_terminal() {
+        narrate(&format!("raftq: array {id} accepted; waiting for it (ctrl-c leaves it running)"));
+    }
+    jobs::wait(&WaitArgs { ids: vec![id.into()] }, session, out).map_err(|failure| {
+        let hint = format!("To keep waiting: {} wait {id}", session.program());
+        submit::once_taken(failure).hint(hint)
+    })
+}
+
+/// Submits the array, and those of its elements that an earlier submit has not.
+fn send(
+    plan: &Plan,
+    own: NewJob,
+    args: &SubmitArgs,
+    session: &Session,
+) -> Result<Submitted, Failure> {
+    let (id, total) = (plan.id, plan.values.len() as u64);
+    let unfinished = |failure: Failure| {
+        let program = session.program();
+        let message = format!("array {id} may be incomplete: {}", failure.message);
+        Failure { message, ..submit::once_taken(failure) }
+            .hint(format!("To submit the rest, repeat the command with --id {id}"))
+            .hint(format!("To cancel it: {program} cancel {id}"))
+    };
+    let first_failed = |failure: Failure| {
+        if failure.exit == Exit::Unknown { unfinished(failure) } else { failure }
+    };
+    let exists = args.id.is_some() && submitted_count(id, session)?.is_some();
+    let mut sent = 0;
+    // If possible, the first elements go with the array, so that their rejection leaves nothing.
+    let mut array = if exists || args.options.unique.is_some() {
+        session.submit(own).map_err(first_failed)?
+    } else {
+        let mut jobs = chunk(plan, 0)?;
+        sent = jobs.len() as u64;
+        jobs.insert(0, own);
+        let results = session.submit_atomic(jobs).map_err(|it| first_failed(it.failure))?;
+        let first = results.into_iter().next();
+        first.ok_or_else(|| Failure::other("the node's response omits the array"))?
+    };
+    if array.id != id {
+        narrate(&format!("raftq: job {} holds the unique key; nothing was submitted", array.id));
+        return Ok(array);
+    }
+    if !array.created {
+        // An array that was purged has finished.
+        sent = submitted_count(id, session).map_err(unfinished)?.unwrap_or(total);
+    }
+    if sent < total && io::stderr().is_terminal() {
+        narrate(&format!("raftq: submitting array {id}; if interrupted, repeat with this --id"));
+    }
+    let mut count = Count::begin(total, args.progress);
+    while sent < total {
+        let jobs = chunk(plan, sent)?;
+        sent += jobs.len() as u64;
+        let results = session.submit_atomic(jobs).map_err(|it| unfinished(it.failure))?;
+        array.index = results.iter().map(|it| it.index).fold(array.index, Option::max);
+        count.iter_mut().for_each(|count| count.show(sent, 0));
+    }
+    count.into_iter().for_each(|count| count.end(sent, 0));
+    // Elements of a purged array with this id are accepted as repeats, but do not join this one.
+    if args.id.is_some()
+        && submitted_count(id, session).map_err(unfinished)?.is_some_and(|it| it < total)
+    {
+        return Err(Failure::other(format!(
+            "array {id} is incomplete, because elements of an earlier array with this id still \
+             exist: cancel it, and use another id"
+        )));
+    }
+    Ok(array)
+}
+
+/// Returns how many elements an array has accepted, or `None` if there is no such job.
+fn submitted_count(id: JobId, session: &Session) -> Result<Option<u64>, Failure> {
+    match session.get(id) {
+        Ok(job) => Ok(Some(job.members.map_or(0, |members| members.submitted()))),
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Returns the elements for one request, which are at least one.
+fn chunk(plan: &Plan, from: u64) -> Result<Vec<NewJob>, Failure> {
+    let (mut jobs, mut bytes) = (Vec::new(), 0);
+    for element in plan.elements(from).take(CHUNK_JOBS_MAX) {
+        let element = element?;
+        bytes += job_bytes_max(&element);
+        if bytes > CHUNK_BYTES_MAX && !jobs.is_empty() {
+            break;
+        }
+        jobs.push(element);
+    }
+    Ok(jobs)
+}

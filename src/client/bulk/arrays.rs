@@ -1,0 +1,159 @@
+//! Extends a change of an array to its elements.
+
+use std::collections::BTreeMap;
+
+use crate::client::bulk::Results;
+use crate::client::client::{Client, unexpected_reply};
+use crate::client::error::{Error, Story};
+use crate::jobs::bulk::Action;
+use crate::jobs::dependencies::array::HAS_OPEN_ELEMENTS;
+#[cfg(feature = "server")]
+use crate::jobs::job::{JobView, Status};
+use crate::types::JobId;
+
+/// The elements that a change of some arrays extends to.
+#[cfg(feature = "server")]
+#[derive(Debug, Default)]
+pub(crate) struct Elements(BTreeMap<JobId, Selected>);
+
+#[cfg(feature = "server")]
+#[derive(Debug)]
+struct Selected {
+    /// Whether the change also applies to the array's own job.
+    has_array: bool,
+    ids: Vec<JobId>,
+}
+
+#[cfg(feature = "server")]
+impl Elements {
+    pub(crate) fn of(&self, array: JobId) -> &[JobId] {
+        self.0.get(&array).map_or(&[], |it| &it.ids)
+    }
+
+    /// Returns the jobs to change for one id.
+    fn jobs_for(&self, id: JobId) -> impl Iterator<Item = JobId> {
+        let own = self.0.get(&id).is_none_or(|it| it.has_array).then_some(id);
+        own.into_iter().chain(self.of(id).iter().copied())
+    }
+
+    /// Returns `ids` with the elements added. An element that `ids` names is not added again.
+    pub(crate) fn expand(&self, ids: &[JobId]) -> Vec<JobId> {
+        if self.0.is_empty() {
+            return ids.to_vec();
+        }
+        let mut seen = std::collections::BTreeSet::new();
+        ids.iter().flat_map(|id| self.jobs_for(*id)).filter(|id| seen.insert(*id)).collect()
+    }
+
+    /// Converts the results of [`Elements::expand`] to one result per id. An array gets the first
+    /// refusal among its jobs.
+    pub(crate) fn collapse(&self, ids: &[JobId], results: Results) -> Results {
+        if self.0.is_empty() {
+            return results;
+        }
+        let mut refusals = BTreeMap::new();
+        for (id, result) in self.expand(ids).into_iter().zip(results) {
+            refusals.extend(result.err().map(|refusal| (id, refusal)));
+        }
+        let result_of = |id: &JobId| {
+            let found = self.jobs_for(*id).find_map(|job| Some((job, refusals.get(&job)?.clone())));
+            let Some((job, mut refusal)) = found else { return Ok(()) };
+            if job != *id {
+                refusal.message = format!("its element {job}: {}", refusal.message);
+            }
+            Err(refusal)
+        };
+        ids.iter().map(result_of).collect()
+    }
+}
+
+impl Client {
+    /// Cancels jobs. The cluster refuses to cancel an array before its elements, so other jobs need
+    /// no extra request.
+    pub(in crate::client) async fn cancel_with_elements(
+        &self,
+        ids: &[JobId],
+    ) -> Result<Results, Error> {
+        let mut results = self.change_jobs(Action::Cancel, ids).await?;
+        let mut arrays = BTreeMap::new();
+        for (id, result) in ids.iter().zip(&results) {
+            if result.as_ref().is_err_and(|it| it.message.starts_with(HAS_OPEN_ELEMENTS)) {
+                arrays.insert(*id, Ok(()));
+            }
+        }
+        if arrays.is_empty() {
+            return Ok(results);
+        }
+        let refused: Vec<JobId> = arrays.keys().copied().collect();
+        let cancelled = self.cancel_arrays(&refused).await.map_err(|error| {
+            if ids.len() == 1 {
+                return error;
+            }
+            // The other jobs are cancelled, so the error must not say that nothing has changed.
+            let (what, last) = (format!("cancel {} jobs", ids.len()), error.to_string());
+            let story = error.story().cloned().unwrap_or_default();
+            Error::Unknown(Box::new(Story { what, ids: ids.to_vec(), last, ..story }))
+        })?;
+        arrays.extend(refused.into_iter().zip(cancelled));
+        for (id, result) in ids.iter().zip(&mut results) {
+            if let Some(newer) = arrays.get(id) {
+                result.clone_from(newer);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Cancels arrays and their unfinished elements as one operation.
+    async fn cancel_arrays(&self, arrays: &[JobId]) -> Result<Results, Error> {
+        let mut ids = Vec::new();
+        for &array in arrays {
+            // A submit may still be adding elements.
+            self.close_batch(array).await?;
+            ids.extend(self.member_ids(array, None, |status| !status.is_final()).await?);
+        }
+        let elements = ids.len();
+        ids.extend(arrays);
+        let results = self.change_jobs(Action::Cancel, &ids).await?;
+        Ok(results.get(elements..).ok_or_else(unexpected_reply)?.to_vec())
+    }
+
+    /// Selects the elements to retry for these arrays: the failed ones, and the
+    /// cancelled ones if `cancelled_too` or if the array itself is cancelled.
+    #[cfg(feature = "server")]
+    pub(crate) async fn elements_to_retry(
+        &self,
+        arrays: &[(JobId, Status)],
+        cancelled_too: bool,
+    ) -> Result<Elements, Error> {
+        let mut elements = Elements::default();
+        for &(array, status) in arrays {
+            let is_wanted: fn(Status) -> bool = match cancelled_too || status == Status::Cancelled {
+                true => |it| matches!(it, Status::Failed | Status::Cancelled),
+                false => |it| it == Status::Failed,
+            };
+            let ids = self.member_ids(array, None, is_wanted).await?;
+            // The failed elements of a pending array can be retried without waiting for the rest.
+            let has_array = status.is_final() || ids.is_empty();
+            elements.0.insert(array, Selected { has_array, ids });
+        }
+        Ok(elements)
+    }
+
+    /// Selects the pending elements of the arrays among `ids`.
+    #[cfg(feature = "server")]
+    pub(super) async fn pending_elements(&self, ids: &[JobId]) -> Result<Elements, Error> {
+        let mut elements = Elements::default();
+        for (array, _) in self.arrays_among(ids).await? {
+            let ids = self.member_ids(array, None, |it| it == Status::Pending).await?;
+            elements.0.insert(array, Selected { has_array: true, ids });
+        }
+        Ok(elements)
+    }
+
+    /// Returns the id and status of each of these jobs that is an array.
+    #[cfg(feature = "server")]
+    pub(super) async fn arrays_among(&self, ids: &[JobId]) -> Result<Vec<(JobId, Status)>, Error> {
+        let array = |job: JobView| job.options?.array_size().map(|_| (job.id, job.status));
+        Ok(self.fetch_each(ids, array).await?.into_iter().flatten().flatten().collect())
+    }
+}
