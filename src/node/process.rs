@@ -499,8 +499,8 @@ impl Node {
     }
 }
 
-/// Returns a probe of the Raft thread, the timers and the network threads. The Raft thread runs even
-/// if there is no leader or the disk hangs, so neither triggers the watchdog.
+/// Returns a probe of the Raft thread, the timers and the network threads. The Raft thread runs
+/// even if there is no leader or the disk hangs, so neither triggers the watchdog.
 fn probe(metrics: Arc<Metrics>) -> Probe {
     Box::new(move || {
         let (metrics, turns) = (Arc::clone(&metrics), metrics.turns.count());

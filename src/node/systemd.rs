@@ -33,8 +33,8 @@ const HEALTH_CHECKS_MAX: u32 = 400;
 /// Extends the start timeout by a minute, because loading a large queue can exceed any fixed limit.
 const LOADING: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
-/// Extends the stop timeout, because SIGKILL would strand jobs or interrupt a repair. The message is
-/// repeated while the process is working.
+/// Extends the stop timeout, because SIGKILL would strand jobs or interrupt a repair. The message
+/// is repeated while the process is working.
 const STOPPING: &str = "EXTEND_TIMEOUT_USEC=360000000";
 
 /// The connection to the service manager. Does nothing if there is none.

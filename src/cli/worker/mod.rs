@@ -118,7 +118,7 @@ enum AddedVerb {
         If the worker dies or stalls, a guard process kills its commands, and the jobs are \
         reassigned within about 3 s, or after their --lease.\n\n\
         With --commands, a worker exits with code 2 if a running worker has its name. Otherwise, \
-        and below cluster level 9, the newer worker takes the name, and the older exits with code 1."
+        and below cluster level 9, the newer worker takes the name, and the older exits with 1."
 )]
 pub struct WorkerArgs {
     /// A management subcommand, instead of running a worker.

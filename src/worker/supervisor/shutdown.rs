@@ -48,9 +48,9 @@ impl Stop {
 }
 
 impl Supervisor {
-    /// Sets how long a shutdown may outlast its grace period. A command whose cleanup is longer gets
-    /// `SIGTERM` early, because its job would be stranded if the process were killed. The default is
-    /// zero for a node, and otherwise unlimited.
+    /// Sets how long a shutdown may outlast its grace period. A command whose cleanup is longer
+    /// gets `SIGTERM` early, because its job would be stranded if the process were killed. The
+    /// default is zero for a node, and otherwise unlimited.
     pub(crate) fn limit_overrun(&mut self, overrun: Duration) {
         self.overrun = overrun;
     }

@@ -1,7 +1,7 @@
 //! The outage policy of subcommands that run inside a job.
 //!
-//! They wait for the cluster, unless `--timeout` is set. The attempt's lease bounds the wait, because
-//! the worker stops the job when its lease expires. Only `progress` does not wait: it is advisory.
+//! They wait for the cluster, unless `--timeout` is set. The attempt's lease bounds the wait,
+//! because the worker stops the job when it expires. Only `progress` does not wait: it is advisory.
 
 use std::time::Duration;
 
@@ -42,8 +42,8 @@ impl Session {
         }
     }
 
-    /// Waits until a leader responds, for a subcommand whose own requests cannot be repeated without
-    /// limit. Any response will do, so the credentials need no right to read the job.
+    /// Waits until a leader responds, for a subcommand whose own requests cannot be repeated
+    /// without limit. Any response will do, so the credentials need no right to read the job.
     pub(in crate::cli) fn await_leader(&self, own: JobId) {
         if self.timeout.is_none() {
             self.was_answered.set(self.until_decided(|| self.client.get(own)).is_ok());
