@@ -141,7 +141,7 @@ def trial(cluster: Cluster, workers: int, jobs: int, sizes: int) -> bool:
         idle_with, _ = leader.cpu_ms(lambda: time.sleep(3))
         waiting = leader.ms_each(SUBMITS, submit_unrelated)
         refill_ms = leader.ms_each(len(running), refill)
-        pending = sum(queue["pending"] for queue in cluster.query("queues"))
+        pending = sum(queue["pending"] for queue in cluster.query("queue", "list"))
     elections = leader.metric("raftq_term") - term
     print(f"{workers} workers, {jobs} waiting jobs of {sizes} sizes; {elections:.0f} elections")
     print(f"heartbeats alone: {idle_without / 30:.1f}% of a core, then {idle_with / 30:.1f}%")
