@@ -25,9 +25,11 @@ impl Job {
         let Some(run) = &self.run else { return false };
         // Only a job that ignores its inputs can start while one of them is unfinished.
         let ignores_inputs = self.constraints().ignores_after;
+        // An array runs no attempt, so only its finish time shows that it was retried.
+        let compares_times = ignores_inputs || input.is_array();
         input.fence() > Some(run.fence)
             || match &input.ending {
-                Some(ending) => ignores_inputs && ending.finished_ms > run.started_ms,
+                Some(ending) => compares_times && ending.finished_ms > run.started_ms,
                 None => !ignores_inputs,
             }
     }

@@ -2,9 +2,11 @@
 
 use proptest::prelude::*;
 
-use crate::jobs::command::{Command, Pair, StatusUpdate, SubmitOutcome};
+use crate::jobs::checkpoints::{CheckpointWrite, Operation};
+use crate::jobs::command::{Command, Pair, RetryOutcome, StatusUpdate, SubmitOutcome};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
+use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::queue::tests::builders::{command_with, id, pair, verdict};
@@ -45,6 +47,23 @@ fn an_incomplete_array_never_completes() {
     rig.apply(Command::CloseBatch(id(ARRAY)));
     assert_eq!(rig.status(ARRAY), Status::Failed);
     assert_eq!(rig.error(ARRAY), "only 1 of 3 elements were submitted");
+}
+
+#[test]
+fn a_retried_element_makes_the_steps_of_a_dependent_stale() {
+    let rig = &mut array(1, 1);
+    let (after, after_failed) = (JobIds::new([id(ARRAY)]), Some(AfterFailed::Run));
+    rig.submit_all([command_with(100, Options { after, after_failed, ..Options::default() })]);
+    run(rig, 0, false);
+    rig.assign_one(100, "w", 1);
+    let step = CheckpointWrite::new(rig.attempt(100), Operation::SaveStep, "merge");
+    rig.apply(Command::WriteCheckpoints(vec![step]));
+    rig.finish(100, false);
+    assert_eq!(rig.clone().retry(100), RetryOutcome::Retried);
+    rig.apply(Command::RetryJob(vec![element(0).id]));
+    run(rig, 0, true);
+    assert_eq!(rig.status(ARRAY), Status::Completed);
+    assert_eq!(rig.retry(100), RetryOutcome::Refused(Status::Failed));
 }
 
 proptest! {
