@@ -413,7 +413,7 @@ fn job_as_json_has_the_fields_of_the_contract_in_order() {
             r#""attempt":2,"worker":"node-3","fence":"9007199254740993","exit_code":3,"#,
             "\"output\":\"caf\u{fffd}\\n\",\"output_base64\":\"Y2Fm6Qo=\",",
             "\"stdout\":\"caf\u{fffd}\\n\",\"stdout_base64\":\"Y2Fm6Qo=\",",
-            r#""error":null,"created_ms":1795412761250,"#,
+            r#""error":null,"cause":"exit_code","created_ms":1795412761250,"#,
             r#""started_ms":1795412761251,"finished_ms":null,"priority":5,"tags":[],"retries":0,"#,
             r#""timeout_ms":null,"ttl_ms":null,"held_ms":null}"#
         )
@@ -447,7 +447,7 @@ fn what_a_job_asks_for_and_its_timeline_are_in_its_json() {
         exit_code: None,
         options: Some(options.into()),
         held_ms: Some(Millis(1_795_412_771_250)),
-        past: vec![attempt(1, 7, "exited with code 1"), attempt(2, 0, "cancelled")],
+        past: vec![attempt(1, 7, "exited with code 1"), attempt(2, 0, "cancelled while it waited")],
         ..job()
     };
     let value = serde_json::to_value(JobShape::whole(&waits)).unwrap();
@@ -465,12 +465,12 @@ fn what_a_job_asks_for_and_its_timeline_are_in_its_json() {
             {
                 "event": "attempt", "attempt": 1, "worker": "node-2", "fence": 7,
                 "started_ms": 1_795_412_761_250u64, "ended_ms": 1_795_412_761_260u64,
-                "exit_code": 1, "error": "exited with code 1"
+                "exit_code": 1, "error": "exited with code 1", "cause": "exit_code"
             },
             {
                 "event": "attempt", "attempt": 2, "worker": null, "fence": null,
                 "started_ms": null, "ended_ms": 1_795_412_761_260u64, "exit_code": null,
-                "error": "cancelled"
+                "error": "cancelled while it waited", "cause": "cancelled"
             },
             {"event": "waits", "until_ms": 1_795_412_771_250u64}
         ])
