@@ -196,6 +196,7 @@ fn exit_of(job: &JobView) -> (u8, bool) {
         .strip_prefix(KILLED_BY)
         .and_then(|rest| rest.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok());
     let lacks_memory = error.contains("out of memory");
+    let is_about_path = error.contains("' in the directory ") || error.contains("': cannot write ");
     match (job.status, job.exit_code.and_then(|code| u8::try_from(code).ok()), signal) {
         (Status::Completed, code, _) => (code.unwrap_or_default(), true),
         (Status::Cancelled, ..) => (EXIT_OWN_FAILURE, false),
@@ -203,7 +204,7 @@ fn exit_of(job: &JobView) -> (u8, bool) {
         (_, Some(code @ 1..), _) => (code, !lacks_memory),
         (_, _, Some(signal)) => (exit_of_signal(signal), !lacks_memory),
         _ if error.starts_with("out of memory") => (exit_of_signal(SIGKILL), false),
-        _ if error.starts_with("cannot start") && !error.contains("' in the directory ") => {
+        _ if error.starts_with("cannot start") && !is_about_path => {
             let is_missing = error.contains("(os error 2)");
             (if is_missing { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE }, false)
         }

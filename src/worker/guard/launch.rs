@@ -138,8 +138,8 @@ impl Launcher {
                 if step == Step::OpenStdout { ("stdout", stdout) } else { ("stderr", stderr) };
             let path = folder_of(&found).join(path.unwrap_or_default()).display().to_string();
             format!(
-                "cannot write {name} to {}: {error}. The command's user must be able to create the \
-                 file on every node that may run the job",
+                "cannot start '{program}': cannot write {name} to {}: {error}. The command's user \
+                 must be able to create the file on every node that may run the job",
                 cut_text(&path, PROGRAM_BYTES_QUOTED)
             )
         } else if step == Step::SwitchUser {

@@ -23,7 +23,8 @@ fn every_way_to_submit_takes_the_paths() {
     let line = cluster.raftq_in(&["submit", "--batch", "-"], job.to_string().as_bytes()).stdout;
     let posted = http::call(cluster.addr(1), "POST", "jobs", &job).json();
     let line = String::from_utf8(line).unwrap();
-    for id in [&submit(&cluster, &flags, SCRIPT), line.trim(), posted["id"].as_str().unwrap()] {
+    let flagged = submit(&cluster, &flags, SCRIPT);
+    for id in [flagged.as_str(), line.trim(), posted["id"].as_str().unwrap()] {
         cluster.ok(&["wait", id]);
         assert_eq!([read(&format!("{id}.{{out}}")), read(&format!("{id}.1"))], ["a\nc\n", "b\n"]);
         let job = cluster.json(&["get", id]);
@@ -61,6 +62,8 @@ fn bad_path_fails_the_job_before_it_starts() {
         assert!(code == expected && reasons.iter().all(|it| stderr.contains(it)), "{stderr}");
     }
     assert_eq!(bash(&cluster, "test -e started").0, 1);
+    assert_eq!(bash(&cluster, "raftq run --stdout missing/out -- true").0, 125);
+    assert!(cluster.ok(&["list", "--json"]).lines().all(|job| job.contains("start_failed")));
     let (code, _, stderr) = bash(&cluster, "raftq submit --payload x --stdout out");
     assert!(code == 2 && stderr.contains("commands only"), "{stderr}");
 }

@@ -69,7 +69,7 @@ impl Shell {
             .args(["-c", line])
             .current_dir(home(cluster))
             .env_clear()
-            .envs([("R", prefix), ("PATH", &path_with_raftq()), ("HOME", "/nowhere")])
+            .envs([("R", prefix), ("PATH", path_with_raftq().as_str()), ("HOME", "/nowhere")])
             .env("RAFTQ_ADDRS", cluster.addrs())
             .env("XDG_CONFIG_HOME", cluster.settings())
             .stdin(Stdio::null())
