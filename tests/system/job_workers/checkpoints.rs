@@ -209,7 +209,8 @@ fn a_trap_can_run_a_step_during_a_shutdown() {
 
 #[test]
 fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
-    let mut deploy = Deploy::start("steps kill-after", "0s");
+    // The cleanup takes up the whole grace period, so SIGTERM comes at once.
+    let mut deploy = Deploy::start("steps kill-after", "1m");
     let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
     let (wait, options) = (gate.shell(), ["--kill-after", "1m"]);
     let jobs = [
