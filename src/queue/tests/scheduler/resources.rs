@@ -325,6 +325,8 @@ fn jobs_that_do_not_fit_cost_the_scheduler_nothing_each() {
         (0..count).for_each(|n| _ = submit(&mut rig, "q", sized(1, ["gpu=1", "gpu=2"][n % 2])));
         assert_eq!(rig.start().len(), 1);
         let plain = submit(&mut rig, "q", Options::default());
+        // The first round after a change reads the nodes that have changed.
+        rig.schedule();
         let before = step_counter::total();
         let pairs = schedule(&rig.machine, &|_, _| true, &Proposed::default(), 256);
         let steps = step_counter::total() - before;
