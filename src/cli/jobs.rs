@@ -241,13 +241,10 @@ pub fn pages(
         }
         is_first = false;
         left = left.saturating_sub(u64::try_from(page.jobs.len()).unwrap_or(u64::MAX));
-        // Stop if the cursor does not advance. The cursors of a batch are not ordered like ids.
+        // Stop if the cursor does not advance. Cursors in the order of submission are opaque.
+        let is_by_id = batch.is_none() && !args.newest;
         let leads_on = page.next.filter(|next| {
-            after.is_none_or(|after| match (batch, args.newest) {
-                (Some(_), _) => *next != after,
-                (None, true) => *next < after,
-                (None, false) => *next > after,
-            })
+            after.is_none_or(|after| if is_by_id { *next > after } else { *next != after })
         });
         if leads_on.is_none() || left == 0 {
             break leads_on;

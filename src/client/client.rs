@@ -310,7 +310,8 @@ impl Client {
 
     /// Returns a page of jobs and whether more may follow. Empty pages are skipped.
     ///
-    /// For the next page, set the filter's `after` to the last id returned.
+    /// For the next page, set the filter's `after` to the last id returned. With `newest` and ids
+    /// of your own, that job must still exist; the cursor of [`Client::page`] has no such limit.
     ///
     /// # Errors
     /// Any [`Error`].

@@ -56,7 +56,7 @@ impl Client {
     /// Any [`Error`].
     pub async fn page(&self, filter: Filter) -> Result<Page, Error> {
         let options = CallOptions::timeout(self.request_timeout);
-        Page::of(self.call(Request::ListJobs(Box::new(filter)), options).await?)
+        Page::of(self.call(filter.into_request(), options).await?)
     }
 
     /// Performs a read with the given consistency. Returns the response and the log index at the

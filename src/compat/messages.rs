@@ -6,7 +6,8 @@ use crate::wire::message::{Reply, Request};
 
 impl Request {
     /// Decodes a request and enforces every limit of `wire-spec.md` §3. A request for a job's
-    /// record becomes a [`Request::GetJob`], as it does on an older node.
+    /// record becomes a [`Request::GetJob`], and every list of jobs a [`Request::ListJobs`], as on
+    /// an older node.
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         Self::decode(frame).map(Self::into_released)
     }
@@ -15,6 +16,7 @@ impl Request {
     fn into_released(self) -> Self {
         match self {
             Self::GetJobRecord { id } => Self::GetJob { id },
+            Self::ListJobsBySubmission(filter) => Self::ListJobs(filter),
             Self::ReadAt { consistency, read } => {
                 Self::ReadAt { consistency, read: Box::new(read.into_released()) }
             }

@@ -23,7 +23,8 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, GroupName, Incarnation, JobId, Millis, QueueName, WorkerId};
 
 /// The fixed overhead of a job in all byte limits. It covers the job's record, its map entries and
-/// allocator overhead. A test with a million pending jobs measured 273 bytes per job.
+/// allocator overhead. A test with a million pending jobs measured 273 bytes per job, without the
+/// 24 bytes for the order of submission. This value is replicated behaviour, so it is fixed.
 pub const JOB_OVERHEAD_BYTES: u64 = 288;
 
 /// The overhead of the last assignment.

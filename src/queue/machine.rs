@@ -30,6 +30,7 @@ use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
 use crate::queue::index::resources::Allocations;
 use crate::queue::index::sorted_map::Ordered;
+use crate::queue::index::submissions::Submissions;
 use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker};
 use crate::queue::job;
@@ -79,6 +80,7 @@ pub struct Machine {
     pub(in crate::queue) uniques: Uniques,
     pub(in crate::queue) dependencies: Dependencies,
     pub(in crate::queue) relations: Relations,
+    pub(in crate::queue) submissions: Submissions,
     pub(in crate::queue) stopping: Stopping,
     pub(in crate::queue) draining: Draining,
     pub(in crate::queue) leases: Leases,
@@ -188,6 +190,7 @@ impl Machine {
             uniques: Uniques::default(),
             dependencies: Dependencies::default(),
             relations: Relations::default(),
+            submissions: Submissions::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
             leases: Leases::default(),
@@ -740,6 +743,7 @@ impl Machine {
         if job.extra.is_some() {
             self.relations.add(&job);
         }
+        self.submissions.add(&job);
         let (id, state) = (job.id, ReaderState::of(&job));
         let former = self.jobs.insert(id, Arc::new(job));
         assert!(former.is_none(), "two jobs have the same id");

@@ -116,6 +116,7 @@ impl<W> Replica<W> {
             Request::GetJob { .. }
             | Request::GetJobRecord { .. }
             | Request::ListJobs(_)
+            | Request::ListJobsBySubmission(_)
             | Request::WaitJobs { .. }
             | Request::ListQueues(_)
             | Request::ListGroups { .. }

@@ -124,6 +124,10 @@ impl Request {
             &Self::GetJob { id } => named::append(&GetBody { id, record: false }, out),
             &Self::GetJobRecord { id } => named::append(&GetBody { id, record: true }, out),
             Self::ListJobs(filter) => named::append(filter, out),
+            Self::ListJobsBySubmission(filter) => {
+                let key = named::encode(&ListOrder { by_submission: Some(true) });
+                reads::add_pair(&named::encode(filter), &key, out);
+            }
             Self::ListQueues(filter) => named::append(filter, out),
             Self::ReportProgress(report) => {
                 let ProgressReport { job, fence, percent, note } = report.clone();
@@ -265,12 +269,23 @@ fn get_job(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(if record { Request::GetJobRecord { id } } else { Request::GetJob { id } })
 }
 
+#[derive(Serialize, Deserialize)]
+struct ListOrder {
+    by_submission: Option<bool>,
+}
+
 fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: Filter = named::decode(name, body)?;
     check_fault(name, filter.fault())?;
     let limit_max = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
     let limit = filter.limit.min(limit_max);
-    Ok(Request::ListJobs(Box::new(Filter { limit, ..filter })))
+    let filter = Box::new(Filter { limit, ..filter });
+    let ListOrder { by_submission } = named::decode(name, body)?;
+    Ok(if by_submission == Some(true) {
+        Request::ListJobsBySubmission(filter)
+    } else {
+        Request::ListJobs(filter)
+    })
 }
 
 fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {

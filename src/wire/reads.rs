@@ -124,6 +124,15 @@ fn pairs(map: &[u8]) -> (usize, &[u8]) {
 }
 
 impl Filter {
+    /// Returns the request for a page. "Newest" means the order of submission.
+    pub(crate) fn into_request(self) -> Request {
+        if self.newest {
+            Request::ListJobsBySubmission(Box::new(self))
+        } else {
+            Request::ListJobs(Box::new(self))
+        }
+    }
+
     /// Returns an error message if the filter is invalid.
     #[must_use]
     pub fn fault(&self) -> Option<String> {

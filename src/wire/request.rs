@@ -189,6 +189,8 @@ requests! {
         GetJobRecord { id: JobId },
         /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
         ListJobs(Box<Filter>),
+        /// Like [`Request::ListJobs`], in the order of submission. An older node orders by id.
+        ListJobsBySubmission(Box<Filter>),
         /// Like [`Request::GetClusterStatus`], with the findings: `Reply::Health`. An older node
         /// responds with `Reply::ClusterStatus`.
         GetHealth { local: bool },
@@ -249,8 +251,8 @@ requests! {
         /// own index.
         ReadAt {
             consistency: Consistency,
-            /// Always a [`Request::GetJob`], `GetJobRecord`, `ListJobs`, `ListWorkers`,
-            /// `ListQueues`, `ListGroups` or `WhyJob`.
+            /// Always a [`Request::GetJob`], `GetJobRecord`, `ListJobs`, `ListJobsBySubmission`,
+            /// `ListWorkers`, `ListQueues`, `ListGroups` or `WhyJob`.
             read: Box<Self>,
         },
     }
@@ -572,7 +574,7 @@ impl Request {
             Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").since(Level::ORDERING) },
             Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").since(Level::RESILIENCE) },
             Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
-            Self::ListJobs(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
+            Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
@@ -627,6 +629,7 @@ impl Request {
     }
 
     /// Rejects or caps the excessive values of a `derived` request (`wire-spec.md` §3).
+    #[expect(clippy::too_many_lines, reason = "one arm per request")]
     fn enforce_limits(&mut self, name: &'static str) -> Result<(), WireError> {
         let cap = |value: u32, max: usize| value.min(u32::try_from(max).unwrap_or(u32::MAX));
         match self {
@@ -710,6 +713,7 @@ impl Request {
             | Self::GetJob { .. }
             | Self::GetJobRecord { .. }
             | Self::ListJobs(_)
+            | Self::ListJobsBySubmission(_)
             | Self::ListWorkers
             | Self::GetHealth { .. }
             | Self::ChangeMembers(_)
@@ -747,13 +751,18 @@ impl Request {
                 jobs.iter().map(NewJob::level).max().unwrap_or_default()
             }
             Self::AddCron(cron, placing) => cron.level(placing),
-            Self::ListJobs(filter) if filter.group.is_some() => Level::GROUPS,
-            Self::ListJobs(filter)
-                if filter.batch.is_some() || filter.cron.is_some() || !filter.meta.is_empty() =>
-            {
-                Level::RESULTS
+            Self::ListJobs(filter) | Self::ListJobsBySubmission(filter) => {
+                if filter.group.is_some() {
+                    Level::GROUPS
+                } else if filter.batch.is_some() || filter.cron.is_some() || !filter.meta.is_empty()
+                {
+                    Level::RESULTS
+                } else if filter.newest {
+                    Level::CORRECTIONS
+                } else {
+                    self.call().level
+                }
             }
-            Self::ListJobs(filter) if filter.newest => Level::CORRECTIONS,
             Self::ChangeKeys(change) => change.level(),
             Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
             Self::ReportAttempts(reports) => AttemptReport::level_of(reports),
@@ -897,6 +906,7 @@ impl Request {
             | Self::CheckNeeds { .. }
             | Self::CheckOutputFiles { .. }
             | Self::ListJobs(_)
+            | Self::ListJobsBySubmission(_)
             | Self::ListWorkers
             | Self::GetClusterStatus { .. }
             | Self::GetHealth { .. }
@@ -964,7 +974,7 @@ pub struct Filter {
     pub queue: Option<QueueName>,
     /// Only jobs that are running on this worker, or last ran on it.
     pub worker: Option<WorkerId>,
-    /// Start after this id.
+    /// Start after this job, or at this cursor of the previous page.
     pub after: Option<JobId>,
     /// Page size; 0 means 100.
     pub limit: u32,
@@ -984,7 +994,8 @@ pub struct Filter {
     /// Nodes ignore this filter unless they support level 6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id_part: Option<String>,
-    /// List in descending id order, starting below `after`. The node must support level 6.
+    /// List the most recently submitted jobs first. The node must support level 6. Nodes up to
+    /// release 0.3.0, and a `Request::ListJobs` that you send yourself, use descending id order.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub newest: bool,
     /// Include `JobView::preview`, if the node supports level 6.

@@ -94,7 +94,7 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
                 queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
             }
         },
-        Request::ListJobs(filter) => {
+        Request::ListJobs(filter) | Request::ListJobsBySubmission(filter) => {
             let Filter { batch, status, after, limit, newest, previews, .. } = **filter;
             let members =
                 Filter { batch, status, after, limit, newest, previews, ..Filter::default() };

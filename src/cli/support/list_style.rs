@@ -42,9 +42,11 @@ impl ListStyle {
         }
     }
 
-    /// Formats a job's preview on one line.
+    /// Formats a job's task, if it has one, and its preview on one line.
     pub(in crate::cli) fn job(self, job: &JobView) -> String {
-        let text = job.preview.as_deref().unwrap_or_default().replace(['\n', '\t'], " ");
+        let task = job.options.as_ref().and_then(|options| options.meta.get("task"));
+        let parts = task.into_iter().chain(job.preview.as_deref()).filter(|it| !it.is_empty());
+        let text = parts.collect::<Vec<_>>().join(" ").replace(['\n', '\t'], " ");
         let Self::Person { columns, .. } = self else { return text };
         let room = columns.saturating_sub(BEFORE_CHARS).max(JOB_CHARS_MIN);
         if text.chars().count() <= room {

@@ -142,8 +142,7 @@ impl ReadArgs {
     /// Fetches a page of jobs and the read's log index. The caller passes the index to
     /// [`ReadArgs::tell`].
     pub fn page(&self, filter: Filter, session: &Session) -> Result<Page, Failure> {
-        let (reply, index) =
-            session.read(Request::ListJobs(Box::new(filter)), self.consistency())?;
+        let (reply, index) = session.read(filter.into_request(), self.consistency())?;
         let unexpected_reply = unexpected_reply(&reply);
         let page = Page::of(reply).map_err(|_other_answer| unexpected_reply)?;
         Ok(Page { index, ..page })

@@ -66,7 +66,9 @@ pub(super) fn jobs_in(request: &Request) -> u64 {
 pub(super) fn memory_of_answer(request: &Request) -> usize {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are answered with one thing")]
     let items = match request.plain() {
-        Request::ListJobs(filter) => usize::try_from(filter.limit).unwrap_or(usize::MAX),
+        Request::ListJobs(filter) | Request::ListJobsBySubmission(filter) => {
+            usize::try_from(filter.limit).unwrap_or(usize::MAX)
+        }
         Request::WaitJobs { ids, .. } => ids.len(),
         Request::ListWorkers
         | Request::ListLeases { job: None, .. }

@@ -330,6 +330,7 @@ impl Machine {
         let job = self.jobs.remove(&id).expect("the job being purged exists");
         self.note_forgotten(&job);
         self.indexes.leave(&job);
+        self.submissions.remove(&job);
         if job.extra.is_some() {
             self.relations.remove(&job);
         }

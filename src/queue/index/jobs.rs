@@ -52,6 +52,7 @@ pub struct Ended {
 /// - `sizes`: the sizes of the unfinished jobs.
 /// - `finished`: the completed and cancelled jobs, in finish order.
 /// - `dead` and `dead_ids`: the failed jobs, in finish order and by id.
+/// - `dead_by_sequence`: the jobs of `dead_ids`, in the order of submission.
 /// - `results`: kept outputs and retained jobs. A retained job is in `dead_ids` if it has failed,
 ///   but not in `finished`, `dead` or `ended`.
 /// - `ended`: for each queue with a retention rule, the finished jobs that have been indexed so far
@@ -73,6 +74,7 @@ pub struct Indexes {
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
+    dead_by_sequence: Ordered<u64, JobId>,
     results: Results,
     queues: OrdMap<QueueName, Queue>,
     ended: OrdMap<QueueName, Ended>,
@@ -101,6 +103,9 @@ impl Indexes {
         self.job_bytes += job.weight();
         self.stored_bytes += job.stored_bytes();
         self.totals.add(job);
+        if job.status == Status::Failed {
+            self.dead_by_sequence.insert(job.sequence, job.id);
+        }
         if job.extra.is_some() {
             self.results.enter(job);
             self.suspects.enter(job);
@@ -209,6 +214,10 @@ impl Indexes {
         &self.dead_ids
     }
 
+    pub(in crate::queue) fn dead_by_sequence(&self) -> &Ordered<u64, JobId> {
+        &self.dead_by_sequence
+    }
+
     /// Returns a queue's retention index, if the queue has a rule and finished jobs.
     #[must_use]
     pub fn ended(&self, queue: &QueueName) -> Option<&Ended> {
@@ -224,6 +233,9 @@ impl Indexes {
         self.job_bytes -= job.weight();
         self.stored_bytes -= job.stored_bytes();
         self.totals.take(job);
+        if job.status == Status::Failed {
+            self.dead_by_sequence.remove(&job.sequence);
+        }
         if job.extra.is_some() {
             self.results.leave(job);
             self.suspects.leave(job);

@@ -19,6 +19,7 @@ pub(crate) mod resources;
 pub(super) mod results;
 pub(super) mod skyline;
 pub mod sorted_map;
+pub(super) mod submissions;
 pub(crate) mod suspects;
 pub mod unique_keys;
 pub(super) mod worker_classes;

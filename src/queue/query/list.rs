@@ -1,5 +1,4 @@
-//! Paginated job lists, sorted by id, which is by creation time. A batch's jobs are sorted in
-//! submission order.
+//! Paginated job lists, sorted by id or in the order of submission.
 
 use std::collections::BinaryHeap;
 
@@ -7,7 +6,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::index::sorted_map::Ordered;
-use crate::queue::job::{Job, Kind};
+use crate::queue::job::{Job, Kind, SEQUENCE_MAX};
 use crate::queue::machine::Machine;
 use crate::types::{CronName, GroupName, JobId, Millis, QueueName, Tag, WorkerId};
 
@@ -28,9 +27,12 @@ const READ_BYTES: usize = 64 << 10;
 /// scans all jobs, because collecting the ids for every page would take quadratic time.
 const COLLECTED_MAX: usize = 1 << 17;
 
-/// The high half of the cursor of a batch's list. The low half is a sequence number, so the cursor
-/// stays valid if its job is purged.
-const BATCH_CURSOR: u128 = u128::MAX << 64;
+/// The high half of a cursor in the order of submission. The low half is a sequence number, so the
+/// cursor stays valid if its job is purged.
+const SEQUENCE_CURSOR: u128 = u128::MAX << 64;
+
+/// How far the time in a generated id may be ahead of the cluster's.
+const ID_SKEW_MS: u64 = 300_000;
 
 /// Maximum bytes of a body in [`JobView::preview`].
 const PREVIEW_BYTES: usize = 120;
@@ -75,8 +77,10 @@ pub struct Filter {
     pub until: Option<Millis>,
     /// An exclusive cursor: the previous [`Page::next`], or the last job seen.
     pub after: Option<JobId>,
-    /// Sort by descending id.
+    /// Sort in descending order.
     pub newest: bool,
+    /// Sort in the order of submission instead of by id. A batch is always sorted that way.
+    pub by_submission: bool,
     /// A prefix or suffix of the id.
     pub id_part: Option<IdPart>,
     /// Include [`JobView::preview`].
@@ -108,13 +112,27 @@ impl Filter {
         self.after.is_none_or(|after| if self.newest { id < after } else { id > after })
     }
 
-    /// Iterates over the ids past the cursor, in page order.
-    fn rest<'a, V: Clone>(
+    fn is_by_sequence(&self) -> bool {
+        self.by_submission || self.batch.is_some()
+    }
+
+    /// Returns the cursor that continues this list after `job`.
+    pub(crate) fn cursor_of(&self, job: &Job) -> JobId {
+        if self.is_by_sequence() {
+            JobId((SEQUENCE_CURSOR | u128::from(job.sequence)).to_be_bytes())
+        } else {
+            job.id
+        }
+    }
+
+    /// Iterates over the entries past `cursor`, in page order.
+    fn rest<'a, K: Ord + Clone, V: Clone>(
         &self,
-        all: &'a Ordered<JobId, V>,
-    ) -> Box<dyn Iterator<Item = (&'a JobId, &'a V)> + 'a> {
-        match &self.after {
-            after if self.newest => Box::new(all.below(after.as_ref())),
+        all: &'a Ordered<K, V>,
+        cursor: Option<&K>,
+    ) -> Box<dyn Iterator<Item = (&'a K, &'a V)> + 'a> {
+        match cursor {
+            _ if self.newest => Box::new(all.below(cursor)),
             Some(after) => Box::new(all.above(after)),
             None => Box::new(all.iter()),
         }
@@ -157,95 +175,133 @@ impl Machine {
         {
             return Search::default();
         }
-        if let Some(callback) = filter.batch {
-            return self.search_batch(callback, filter);
+        if !filter.is_by_sequence() {
+            return self.search_by_id(filter);
         }
+        match filter.after.map(|after| self.sequence_at(after)) {
+            Some(None) if self.cursor_fault(filter).is_some() => Search::default(),
+            Some(None) => self.search_by_id(filter),
+            cursor => self.search_by_sequence(filter, cursor.flatten()),
+        }
+    }
+
+    /// Returns an error message if a filter's cursor has no position in the order of submission.
+    /// Outside a batch, a generated id keeps the position that its time gives it.
+    pub(crate) fn cursor_fault(&self, filter: &Filter) -> Option<String> {
+        let after = filter.after.filter(|_| filter.is_by_sequence())?;
+        let is_generated = after < JobId::new(Millis(self.wall().0.saturating_add(ID_SKEW_MS)), 0);
+        if self.sequence_at(after).is_some() || (is_generated && filter.batch.is_none()) {
+            return None;
+        }
+        let list = if filter.batch.is_some() { "the batch" } else { "the jobs" };
+        Some(format!(
+            "cannot list {list} after job {after}, which does not exist: use the cursor of the \
+             previous page"
+        ))
+    }
+
+    /// Returns the sequence number that a cursor stands for. The cursor may also be a job.
+    fn sequence_at(&self, cursor: JobId) -> Option<u64> {
+        let encoded = u64::try_from(u128::from_be_bytes(cursor.0) ^ SEQUENCE_CURSOR).ok();
+        let of_job = || self.jobs.get(&cursor).map(|job| job.sequence);
+        encoded.filter(|sequence| *sequence <= SEQUENCE_MAX).or_else(of_job).or(encoded)
+    }
+
+    fn search_by_id(&self, filter: &Filter) -> Search {
+        let cursor = filter.after.as_ref();
         if let Some(cron) = &filter.cron {
-            return self
-                .page_of(filter, self.relations.jobs_of_cron(cron, filter.after, filter.newest));
+            self.page_of(filter, self.relations.jobs_of_cron(cron, filter.after, filter.newest))
+        } else if let Some(ids) = self.collect_ids(filter) {
+            let rest = ids.into_iter().filter(|id| filter.is_past_cursor(*id));
+            self.page_of(filter, sorted(filter, rest.map(|id| (u128::from_be_bytes(id.0), id))))
+        } else if filter.status == Some(Status::Failed) {
+            self.page_of(filter, filter.rest(self.indexes.dead_ids(), cursor).map(|(id, ())| *id))
+        } else {
+            page(self, filter, filter.rest(&self.jobs, cursor).map(|(_, job)| &**job))
         }
+    }
+
+    fn search_by_sequence(&self, filter: &Filter, cursor: Option<u64>) -> Search {
+        let others = Filter { after: None, ..filter.clone() };
+        let start = cursor.unwrap_or(if filter.newest { u64::MAX } else { 0 });
+        let mut search = if let Some(callback) = filter.batch {
+            self.search_batch(callback, &others, start)
+        } else if let Some(cron) = &filter.cron {
+            let key = (cron.clone(), start);
+            let rest = filter.rest(self.submissions.of_crons(), Some(&key));
+            self.page_of(&others, rest.take_while(|((name, _), _)| name == cron).map(|(_, id)| *id))
+        } else if let Some(ids) = self.collect_ids(filter) {
+            let jobs = ids.iter().filter_map(|id| self.jobs.get(id));
+            let rest = jobs.filter(|job| {
+                if filter.newest { job.sequence < start } else { job.sequence > start }
+            });
+            let keyed = rest.map(|job| (u128::from(job.sequence), job.id));
+            self.page_of(&others, sorted(filter, keyed))
+        } else {
+            let is_dead = filter.status == Some(Status::Failed);
+            let all =
+                if is_dead { self.indexes.dead_by_sequence() } else { self.submissions.all() };
+            self.page_of(&others, filter.rest(all, Some(&start)).map(|(_, id)| *id))
+        };
+        search.page.next = search.page.next.map(|last| match self.jobs.get(&last) {
+            Some(job) => filter.cursor_of(job),
+            None => filter.after.unwrap_or(last),
+        });
+        search
+    }
+
+    /// Lists a batch's members, starting past the sequence number `start`.
+    fn search_batch(&self, callback: JobId, filter: &Filter, start: u64) -> Search {
+        // Jobs that are older than the callback belong to a purged batch with the same id.
+        let first = self.jobs.get(&callback).map_or(0, |job| job.sequence);
+        if filter.newest {
+            let members = self.relations.members_before(callback, start);
+            self.page_of(filter, members.take_while(|(at, _)| *at > first).map(|(_, id)| id))
+        } else {
+            let members = self.relations.members_after(callback, start.max(first));
+            self.page_of(filter, members.map(|(_, id)| id))
+        }
+    }
+
+    /// Returns the unsorted candidates for a filter, if they are few enough to collect.
+    fn collect_ids(&self, filter: &Filter) -> Option<Vec<JobId>> {
         match (filter.status, &filter.worker) {
             (Some(Status::Running), Some(worker)) => {
-                let running = self.registry.get(worker).map(|it| it.running.clone());
-                let detached = self.detached_jobs().map(|job| job.id);
-                let ids = running.unwrap_or_default().values().copied().chain(detached).collect();
-                self.list_ids(filter, ids)
+                let worker = self.registry.get(worker).into_iter();
+                let ids = worker.flat_map(|it| it.running.values().copied());
+                Some(ids.chain(self.detached_jobs().map(|job| job.id)).collect())
             }
             (Some(Status::Running), None)
                 if self.indexes.totals().running <= COLLECTED_MAX as u64 =>
             {
-                let workers = self.registry.iter();
-                let ids = workers.flat_map(|it| it.running.values().copied());
-                self.list_ids(filter, ids.chain(self.detached_jobs().map(|job| job.id)).collect())
+                let ids = self.registry.iter().flat_map(|it| it.running.values().copied());
+                Some(ids.chain(self.detached_jobs().map(|job| job.id)).collect())
             }
             (Some(Status::Completed | Status::Cancelled), _)
                 if self.indexes.finished().len() + self.indexes.results().retained_len()
                     < COLLECTED_MAX.min(self.jobs.len() / 8) =>
             {
                 let retained = self.indexes.results().retained().map(|(_, id)| id);
-                let ids = self.indexes.finished().values().copied().chain(retained);
-                self.list_ids(filter, ids.collect())
+                Some(self.indexes.finished().values().copied().chain(retained).collect())
             }
-            (Some(Status::Failed), _) => {
-                self.page_of(filter, filter.rest(self.indexes.dead_ids()).map(|(id, ())| *id))
-            }
-            _ => page(self, filter, filter.rest(&self.jobs).map(|(_, job)| &**job)),
+            _ => None,
         }
-    }
-
-    /// Returns an error message if a filter's cursor has no position in its batch.
-    pub(crate) fn cursor_fault(&self, filter: &Filter) -> Option<String> {
-        let after = filter.after.filter(|_| filter.batch.is_some())?;
-        self.sequence_at(after).is_none().then(|| {
-            format!(
-                "cannot list the batch after job {after}, which does not exist: use the cursor of \
-                 the previous page"
-            )
-        })
-    }
-
-    /// Returns the sequence number that a batch's cursor stands for. The cursor may also be a job.
-    fn sequence_at(&self, cursor: JobId) -> Option<u64> {
-        let encoded = u64::try_from(u128::from_be_bytes(cursor.0) ^ BATCH_CURSOR).ok();
-        encoded.or_else(|| Some(self.jobs.get(&cursor)?.sequence))
-    }
-
-    /// Lists a batch's members in submission order.
-    fn search_batch(&self, callback: JobId, filter: &Filter) -> Search {
-        let cursor = match filter.after.map(|after| self.sequence_at(after)) {
-            Some(None) => return Search::default(),
-            cursor => cursor.flatten(),
-        };
-        // Jobs that are older than the callback belong to a purged batch with the same id.
-        let first = self.jobs.get(&callback).map_or(0, |job| job.sequence);
-        let others = Filter { after: None, ..filter.clone() };
-        let mut search = if filter.newest {
-            let members = self.relations.members_before(callback, cursor.unwrap_or(u64::MAX));
-            self.page_of(&others, members.take_while(|(at, _)| *at > first).map(|(_, id)| id))
-        } else {
-            let members = self.relations.members_after(callback, cursor.unwrap_or(0).max(first));
-            self.page_of(&others, members.map(|(_, id)| id))
-        };
-        search.page.next = search.page.next.map(|last| match self.jobs.get(&last) {
-            Some(job) => JobId((BATCH_CURSOR | u128::from(job.sequence)).to_be_bytes()),
-            None => filter.after.unwrap_or(last),
-        });
-        search
-    }
-
-    /// Builds a page from unsorted ids. A heap is used, so that only the ids on the page are
-    /// sorted.
-    fn list_ids(&self, filter: &Filter, ids: Vec<JobId>) -> Search {
-        let flip = if filter.newest { 0 } else { u128::MAX };
-        let to_come = ids.into_iter().filter(|id| filter.is_past_cursor(*id));
-        let mut heap: BinaryHeap<u128> =
-            to_come.map(|id| u128::from_be_bytes(id.0) ^ flip).collect();
-        self.page_of(filter, std::iter::from_fn(|| Some(JobId((heap.pop()? ^ flip).to_be_bytes()))))
     }
 
     fn page_of(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> Search {
         page(self, filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
     }
+}
+
+/// Iterates over ids in the page order of their keys. A heap is used, so that only the ids on the
+/// page are sorted.
+fn sorted(
+    filter: &Filter,
+    keyed: impl Iterator<Item = (u128, JobId)>,
+) -> impl Iterator<Item = JobId> {
+    let flip = if filter.newest { 0 } else { u128::MAX };
+    let mut heap: BinaryHeap<(u128, JobId)> = keyed.map(|(key, id)| (key ^ flip, id)).collect();
+    std::iter::from_fn(move || heap.pop().map(|(_, id)| id))
 }
 
 fn preview(job: &Job) -> String {

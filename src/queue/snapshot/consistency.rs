@@ -17,6 +17,7 @@ use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
 use crate::queue::index::resources::Allocations;
 use crate::queue::index::sorted_map::Ordered;
+use crate::queue::index::submissions::Submissions;
 use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker, WorkerState};
 use crate::queue::job;
@@ -47,6 +48,7 @@ impl Machine {
             "the index of stopping attempts is inconsistent"
         );
         assert_eq!(rebuilt.relations, self.relations, "the relations do not match the jobs");
+        assert_eq!(rebuilt.submissions, self.submissions, "the order of submission is wrong");
         assert_eq!(rebuilt.leases, self.leases, "the index of leases is inconsistent");
         assert_eq!(self.check_leases(), Ok(()));
         assert_eq!(rebuilt.allocations, self.allocations, "the sums of grants are inconsistent");
@@ -131,6 +133,7 @@ impl Machine {
             uniques: Uniques::default(),
             dependencies: Dependencies::default(),
             relations: Relations::default(),
+            submissions: Submissions::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
             leases: Leases::default(),

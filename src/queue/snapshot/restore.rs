@@ -22,7 +22,6 @@ use crate::queue::index::crons::Cron;
 use crate::queue::index::dependencies::Due;
 use crate::queue::index::groups::are_valid;
 use crate::queue::index::purged_ids::Forgotten;
-use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::unique_keys::{Lock, Place};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job;
@@ -70,8 +69,6 @@ pub struct Restore {
     members: BTreeMap<JobId, Vec<u64>>,
     /// The callbacks that are counting their members, as (id, sequence number, unfinished members).
     callbacks: Vec<(JobId, u64, u64)>,
-    /// All sequence numbers. A duplicate would corrupt the ready lines and the groups.
-    sequences: Ordered<u64, ()>,
     /// Interned names of unregistered workers that still appear in jobs.
     names: BTreeSet<WorkerId>,
 }
@@ -399,7 +396,8 @@ impl Restore {
                 return Err(wrong("a unique key that another job holds"));
             }
         }
-        if self.sequences.insert(job.sequence, ()).is_some() {
+        // A duplicate would corrupt the ready lines and the groups.
+        if machine.submissions.all().contains_key(&job.sequence) {
             return Err(wrong("the same sequence number as another job"));
         }
         if let Some((callback, place)) = job.batch().filter(|_| !job.status.is_final()) {

@@ -47,6 +47,9 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other request uses an image")]
     match request {
         Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
+        Request::ListJobsBySubmission(filter) => {
+            list_jobs(machine, &JobFilter { by_submission: true, ..job_filter(filter) })
+        }
         Request::ReadInputs(read) => inputs(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
         Request::ListLeases { job, worker } => list_leases(machine, *job, worker.as_ref()),
@@ -292,6 +295,7 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         until: filter.until_ms,
         after: filter.after,
         newest: filter.newest,
+        by_submission: false,
         id_part: filter.id_part.as_deref().and_then(IdPart::new),
         previews: filter.previews,
         limit: if asked == 0 { LIST_JOBS_DEFAULT } else { asked.min(LIST_JOBS_MAX) },

@@ -179,6 +179,7 @@ impl<W> Replica<W> {
                 );
             }
             Request::ListJobs(_)
+            | Request::ListJobsBySubmission(_)
             | Request::ListWorkers
             | Request::ListQueues(_)
             | Request::ListGroups { .. }

@@ -67,6 +67,7 @@ pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
         since: query.by("since", times::past_here)?,
         until: query.by("until", times::past_here)?,
         newest: before.is_some() || after.is_none() && batch.is_none(),
+        by_submission: false,
         id_part: None,
         previews: true,
         after: after.or(before),
@@ -90,11 +91,13 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     // filters ignore an empty value, for compatibility.
     call.query.reject_empty(&["group", "batch", "cron", "meta"])?;
     let filter = filter(&mut call.query)?;
+    let by_submission = call.query.get::<bool>("by_submission")?.unwrap_or(false);
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     let Filter { batch, status, after, limit, newest, previews, .. } = filter;
     let members = Filter { batch, status, after, limit, newest, previews, ..Filter::default() };
     rights::check_list(&call.pass, filter.queue.as_ref(), batch.is_some() && filter == members)?;
+    let filter = Filter { by_submission, ..filter };
     Read::new(&call.ctx, consistency, move |machine| {
         if let Some(fault) = machine.cursor_fault(&filter) {
             return Err(Refusal::failed_precondition(fault));

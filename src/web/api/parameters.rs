@@ -67,6 +67,10 @@ pub(super) const UNTIL: Parameter =
     typed::<String>("until", "Only jobs submitted at or before this time.");
 pub(super) const BEFORE_JOB: Parameter = typed::<JobId>("before", "Only jobs older than this id.");
 pub(super) const AFTER_JOB: Parameter = typed::<JobId>("after", "Only jobs newer than this id.");
+pub(super) const BY_SUBMISSION: Parameter = typed::<bool>(
+    "by_submission",
+    "Sort in the order of submission instead of by id. These differ if you choose your own ids.",
+);
 pub(super) const FOLLOW: Parameter =
     typed::<bool>("follow", "Stream new output until the job finishes.");
 pub(super) const FULL: Parameter =

@@ -272,3 +272,36 @@ fn job_list_is_compressed_on_request() {
     flate2::read::GzDecoder::new(&answer.body[..]).read_to_string(&mut page).unwrap();
     assert!(page.contains(&ids[99]) && answer.body.len() * 8 < page.len(), "{}", answer.body.len());
 }
+
+#[test]
+fn newest_jobs_follow_the_order_of_submission() {
+    let cluster = Cluster::start("web newest", 1, &[]);
+    let addr = cluster.addr(1);
+    let chosen = ["9", "f", "7"].map(|digit| digit.repeat(32));
+    let with_id = |id: &String| json!({"id": id, "queue": "tasks", "payload": "x"});
+    let mut ids = submit(&cluster, chosen.iter().map(with_id));
+    ids.extend(submit(&cluster, [task("charge", "17")]));
+    ids.reverse();
+
+    assert_eq!(rows(addr, "/jobs"), ids);
+    let first = get(addr, "/jobs?limit=2").text();
+    let older = links("/jobs", &first).into_iter().find(|link| link.contains("before=")).unwrap();
+    assert_eq!(rows(addr, &older), ids[2..]);
+
+    let listed = |args: &[&str]| -> Vec<String> {
+        let list = cluster.ok(&[&["list", "--newest"], args].concat());
+        list.lines().skip(1).map(|line| line[..32].to_owned()).collect()
+    };
+    assert_eq!(listed(&[]), ids);
+    assert_eq!(listed(&["--after", &ids[2]]), ids[3..]);
+    let newest = cluster.ok(&["list", "--newest", "--limit", "1"]);
+    assert!(newest.trim_end().ends_with(" charge 17"), "{newest}");
+
+    let api = |query: &str| get(addr, &format!("/api/v1/jobs?limit=1{query}"));
+    assert_eq!(api("").json()["jobs"][0]["id"], chosen[1], "released requests sort by id");
+    let page = api("&by_submission=true").json();
+    let next = api(&format!("&by_submission=true&before={}", page["next"].as_str().unwrap()));
+    assert_eq!(page["jobs"][0]["id"], ids[0]);
+    assert_eq!(next.json()["jobs"][0]["id"], ids[1]);
+    assert_eq!(api(&format!("&by_submission=true&before={}", "8".repeat(32))).status, 409);
+}

@@ -102,12 +102,19 @@ export class HttpBackend implements Backend {
 
   async *list({ task, ...filter }: JobFilter, signal?: AbortSignal): AsyncGenerator<StoredJob> {
     type Page = { jobs: JobBody[]; next: string | null };
-    const query = new URLSearchParams({ limit: String(PAGE_JOBS) });
+    const query = new URLSearchParams({ limit: String(PAGE_JOBS), by_submission: 'true' });
     for (const [key, value] of Object.entries({ ...filter, meta: task && `task=${task}` })) {
       if (value !== undefined) query.set(key, value);
     }
+    const read = () => this.#transport.request<Page>('GET', `jobs?${String(query)}`, { signal });
     for (;;) {
-      const page = await this.#transport.request<Page>('GET', `jobs?${String(query)}`, { signal });
+      const page = await read().catch((error: unknown) => {
+        // Nodes up to release 0.3.0 sort only by id.
+        const unknown = 'unknown parameter `by_submission`';
+        if (!(error instanceof RaftqError && error.message.includes(unknown))) throw error;
+        query.delete('by_submission');
+        return read();
+      });
       yield* page.jobs.map(stored);
       if (page.next === null) return;
       query.set(filter.batch === undefined ? 'before' : 'after', page.next);

@@ -302,10 +302,12 @@ class Client:
              limit: int = 100, **more: Any) -> List[Map]:
         """Up to `limit` jobs in ascending order of id, over as many pages as it takes; also `group`, `tag`, `text`,
         `since_ms`, `until_ms`, and `consistency`: {"at_index": N} lists them as entry N of the log left them. A page
-        may be empty and yet lead on. `newest=True` turns the order round; `previews=True` adds the start of each
-        command or payload. `cron=name` and `meta={...}` also filter, and `batch=id` lists a batch in the order of
-        submission. An unknown filter is a ValueError."""
+        may be empty and yet lead on. `newest=True` lists the most recently submitted first; `previews=True` adds the
+        start of each command or payload. `cron=name` and `meta={...}` also filter, and `batch=id` lists a batch in the
+        order of submission. An unknown filter is a ValueError."""
         _reject_unknown("filter", more, LIST_FILTERS | {"status", "queue", "worker", "limit"})
+        if more.get("newest"):
+            more["by_submission"] = True
         jobs: List[Map] = []
         after: Optional[bytes] = None
         while len(jobs) < limit:

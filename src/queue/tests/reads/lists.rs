@@ -6,6 +6,7 @@ use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::text_search::Text;
 use crate::queue::query::list::{Filter, LIST_BYTES_MAX, LOOKED_MAX};
+use crate::queue::step_counter;
 use crate::queue::tests::builders::{command, id, pair, payload, queue, update, worker};
 use crate::queue::tests::rig::Rig;
 use crate::types::{Fence, JobId, Millis, Tag};
@@ -185,4 +186,80 @@ fn pages_of_a_rare_status_are_in_order_of_id_both_ways() {
             assert_eq!(page(&rig, &Filter { after: Some(second), ..filter }), (vec![third], false));
         }
     }
+}
+
+/// Returns all pages of a list. `between` runs after each page, and receives its last job.
+fn paged(rig: &mut Rig, mut filter: Filter, between: impl Fn(&mut Rig, JobId)) -> Vec<JobId> {
+    let mut ids: Vec<JobId> = Vec::new();
+    loop {
+        let page = rig.machine.page(&filter);
+        ids.extend(page.jobs.iter().map(|job| job.id));
+        let (Some(next), Some(last)) = (page.next, ids.last()) else { return ids };
+        between(rig, *last);
+        filter.after = Some(next);
+    }
+}
+
+fn newest(limit: usize) -> Filter {
+    Filter { newest: true, by_submission: true, limit, ..Filter::default() }
+}
+
+#[test]
+fn order_of_submission_ignores_ids_for_every_status() {
+    for seed in 0..8 {
+        let mut numbers: Vec<u64> = (1..=100).collect();
+        fastrand::Rng::with_seed(seed).shuffle(&mut numbers);
+        let mut rig = Rig::new();
+        rig.register_commands("w", 8);
+        rig.apply(Command::SubmitJob(numbers.iter().copied().map(command).collect()));
+        for number in [70, 10, 40, 90] {
+            let fence = rig.assign_one(number, "w", 1);
+            rig.report(update(number, fence, false));
+            rig.cancel(number + 1);
+            rig.assign_one(number + 2, "w", 1);
+        }
+        rig.retry(90);
+        rig.restore();
+        for status in Status::ALL.map(Some).into_iter().chain([None]) {
+            let matches = |number: &u64| status.is_none_or(|it| rig.status(*number) == it);
+            let mut expected: Vec<JobId> =
+                numbers.iter().copied().filter(matches).map(id).collect();
+            let oldest = Filter { status, newest: false, ..newest(2) };
+            assert_eq!(paged(&mut rig, oldest, |_, _| {}), expected, "{status:?}");
+            expected.reverse();
+            let filter = Filter { status, ..newest(2) };
+            assert_eq!(paged(&mut rig, filter, |_, _| {}), expected, "{status:?}");
+        }
+    }
+}
+
+#[test]
+fn cursor_in_order_of_submission_outlives_its_job() {
+    let mut rig = Rig::new();
+    let ids = [0x90, 0xff, 0x00, 0x70, 0xfe].map(|byte| JobId([byte; 16]));
+    rig.submit_all(ids.map(|id| NewJob { id, ..command(1) }));
+    let after = |id| Filter { after: Some(id), ..newest(1) };
+    assert_eq!(page(&rig, &after(ids[1])), (vec![ids[0]], false), "a job is a cursor too");
+    let purge = |rig: &mut Rig, last| {
+        rig.apply(Command::CancelJob(vec![last]));
+        rig.apply(Command::PurgeJob(vec![last]));
+    };
+    assert!(paged(&mut rig, newest(1), purge).iter().rev().eq(&ids));
+    assert!(rig.machine.cursor_fault(&after(ids[3])).is_some(), "a chosen id has no position");
+    assert_eq!(rig.machine.cursor_fault(&after(ids[2])), None, "the time in an id is a position");
+}
+
+#[test]
+fn newest_page_costs_the_same_in_a_large_table() {
+    let steps = |count: u64| {
+        let mut rig = Rig::new().unchecked();
+        for first in (0..count).step_by(100) {
+            let numbers = (first..first + 100).map(|number| count - number);
+            rig.apply_unchecked(Command::SubmitJob(numbers.map(command).collect()));
+        }
+        let before = step_counter::total();
+        assert_eq!(page(&rig, &newest(10)).0, (1..=10).map(id).collect::<Vec<_>>());
+        step_counter::total() - before
+    };
+    assert!(steps(10_000) <= 2 * steps(100));
 }

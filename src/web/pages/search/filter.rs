@@ -83,7 +83,7 @@ pub(crate) struct JobFilter {
 
 impl From<Filter> for JobFilter {
     fn from(base: Filter) -> Self {
-        Self { base, ..Self::default() }
+        Self { base: Filter { by_submission: base.newest, ..base }, ..Self::default() }
     }
 }
 
@@ -98,7 +98,7 @@ impl JobFilter {
         let until = query.by("until", |time| zone.parse_past(time))?;
         let cause = query.text("cause")?;
         let base = Filter { status, since, until, ..api::jobs::filter(query)? };
-        Ok(Self { base, state: state.flatten(), terms, text, cause })
+        Ok(Self { state: state.flatten(), terms, text, cause, ..Self::from(base) })
     }
 
     /// Returns whether the filter has no terms except a status and a queue.
@@ -128,7 +128,7 @@ impl JobFilter {
         find(machine, &self.base, Budget::PAGE, total, |job| self.matches(job))
     }
 
-    /// Returns up to `limit` matching jobs that are also `eligible`.
+    /// Returns up to `limit` matching jobs that are also `eligible`, by id, which is faster.
     pub(crate) fn select<'a>(
         &self,
         machine: &'a Machine,
@@ -136,7 +136,7 @@ impl JobFilter {
         budget: Budget,
         eligible: impl Fn(&Job) -> bool,
     ) -> Found<'a> {
-        let base = Filter { limit, ..self.base.clone() };
+        let base = Filter { limit, by_submission: false, ..self.base.clone() };
         find(machine, &base, budget, None, |job| eligible(job) && self.matches(job))
     }
 
@@ -146,7 +146,8 @@ impl JobFilter {
         let exists = |status: &Status| machine.count(*status, self.base.queue.as_ref()) > 0;
         // With one scan per status, many completed jobs cannot hide the older failed ones.
         for status in Status::ALL.into_iter().filter(exists) {
-            let filter = Filter { status: Some(status), after: None, ..self.base.clone() };
+            let all = Filter { after: None, by_submission: false, ..self.base.clone() };
+            let filter = Filter { status: Some(status), ..all };
             let mut left = machine.count(status, self.base.queue.as_ref());
             let rest = scan(machine, &filter, Budget::COUNT, |job| {
                 let own = counts.iter_mut().find(|(state, _)| *state == State::of(job));

@@ -73,7 +73,7 @@ pub(super) fn scan<'a>(
                 return None;
             }
             if job.body.len() >= LARGE_BODY_BYTES && clock::monotonic() >= deadline {
-                return Some(job.id);
+                return Some(filter.cursor_of(job));
             }
         }
         candidates += page.jobs.len();
@@ -102,7 +102,7 @@ pub(super) fn find<'a>(
             return ControlFlow::Continue(());
         }
         if found.jobs.len() >= filter.limit {
-            found.next = found.jobs.last().map(|last| last.id);
+            found.next = found.jobs.last().map(|last| filter.cursor_of(last));
             return ControlFlow::Break(());
         }
         found.jobs.push(job);
