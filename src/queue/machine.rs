@@ -1,5 +1,6 @@
 //! The state machine: all jobs and workers, and how log entries change them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -94,6 +95,8 @@ pub struct Machine {
     pub(in crate::queue) digests: OrdMap<Index, Digest>,
     /// The changes made by the current entry. Empty between entries.
     pub(in crate::queue) changes: Vec<Change>,
+    /// See [`Machine::postponed_jobs`].
+    pub(in crate::queue) postponed: Memo<BTreeSet<JobId>>,
     /// The jobs of crons that the current entry finished. Empty between entries.
     pub(in crate::queue) ended_cron_jobs: Vec<EndedCronJob>,
     /// The caller of the current entry. `None` between entries.
@@ -201,6 +204,7 @@ impl Machine {
             crons_fired: 0,
             digests: OrdMap::new(),
             changes: Vec::new(),
+            postponed: Memo::default(),
             ended_cron_jobs: Vec::new(),
             by: None,
         }
@@ -214,6 +218,7 @@ impl Machine {
     pub fn apply(&mut self, index: Index, command: &Stamped) -> Applied {
         self.advance(index);
         self.now = self.now.max(command.now);
+        self.postponed.0.clear();
         let mut events = Vec::new();
         // A date must not come due under the offset that this entry corrects.
         if !matches!(command.command, Command::ChangeClock(_)) {
@@ -240,6 +245,12 @@ impl Machine {
         self.take_digest();
         self.assert_invariants();
         Applied { outcome, events, changes: self.take_changes() }
+    }
+
+    /// Returns the jobs whose attempts asked for a free retry in the last command. Their changes
+    /// look like those of failed attempts. This is only for statistics.
+    pub(crate) fn postponed_jobs(&self) -> &BTreeSet<JobId> {
+        &self.postponed.0
     }
 
     /// Makes a change with a caller's access, and attributes its events to that caller.

@@ -24,6 +24,7 @@ pub mod scheduler;
 pub mod snapshot;
 #[cfg(test)]
 pub(crate) mod step_counter;
+pub(crate) mod task_counts;
 #[cfg(test)]
 mod tests;
 pub mod tokens;

@@ -559,7 +559,7 @@ impl<W> Replica<W> {
                 self.step.has_changed_jobs |= changed > 0;
                 let wall = self.machine.wall();
                 self.rates.follow_step(wall);
-                self.rates.note(wall, &applied.changes);
+                self.rates.note_applied(&self.machine, &applied.changes);
                 self.rates.note_stale(stale_reports(&applied.outcome));
                 self.reads.history.push(entry.index, wall, applied.changes);
                 for event in applied.events {

@@ -27,6 +27,7 @@ mod requests;
 mod responses;
 mod status;
 mod submits;
+pub(crate) mod task_rates;
 pub mod view;
 pub mod waiters;
 

@@ -1,11 +1,13 @@
 //! Recent throughput, in total and per queue, kept in ring buffers for the charts. Each node counts
 //! separately, starting when the node starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::jobs::change::{Change, What};
-use crate::types::{Millis, QueueName};
+use crate::queue::machine::Machine;
+use crate::replica::task_rates::TaskRates;
+use crate::types::{JobId, Millis, QueueName};
 
 /// Maximum number of queues with their own series. Each series takes about 36 KB. At the limit, a
 /// new queue replaces a queue that has been idle for five minutes.
@@ -56,7 +58,7 @@ pub struct Counts {
     /// Attempts started.
     pub started: u32,
     pub completed: u32,
-    /// Failed attempts, including those that are retried.
+    /// Failed attempts, including those that are retried, unless they asked for a later retry.
     pub failed: u32,
 }
 
@@ -181,16 +183,34 @@ impl Series {
 pub struct Rates {
     all: Arc<Series>,
     queues: BTreeMap<QueueName, Arc<Series>>,
+    tasks: TaskRates,
     stale_reports: u64,
 }
 
 impl Rates {
     /// Counts the changes of one entry.
     pub fn note(&mut self, now: Millis, changes: &[Change]) {
+        self.note_queues(now, changes, &BTreeSet::new());
+    }
+
+    /// Counts the changes of the entry that `machine` has just applied, also by task.
+    pub(super) fn note_applied(&mut self, machine: &Machine, changes: &[Change]) {
+        self.note_queues(machine.wall(), changes, machine.postponed_jobs());
+        self.tasks.note(machine, machine.wall(), changes);
+    }
+
+    pub(crate) fn tasks(&self) -> &TaskRates {
+        &self.tasks
+    }
+
+    fn note_queues(&mut self, now: Millis, changes: &[Change], postponed: &BTreeSet<JobId>) {
+        let is_postponed = |change: &Change| {
+            change.what == What::Retrying && change.job.is_some_and(|id| postponed.contains(&id))
+        };
         let mut total = Counts::default();
         for run in changes.chunk_by(|one, next| one.queue == next.queue) {
             let mut counts = Counts::default();
-            run.iter().for_each(|change| counts.count(change.what));
+            run.iter().filter(|it| !is_postponed(it)).for_each(|it| counts.count(it.what));
             if counts == Counts::default() {
                 continue;
             }

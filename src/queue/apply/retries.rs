@@ -67,6 +67,7 @@ impl Machine {
         }
         self.try_again(id, &end, Some(held));
         if is_free {
+            self.postponed.0.insert(id);
             self.change(id, |job| {
                 job.with_extra(|extra| extra.put_off = put_off + 1);
                 job.with_constraints(|it| {

@@ -17,6 +17,7 @@ use crate::queue::index::suspects::RunningSuspects;
 use crate::queue::job::Job;
 use crate::queue::memo::Memo;
 use crate::queue::queues::{Queue, QueueCounts, RULES_BYTES, Rules};
+use crate::queue::task_counts::TaskCounts;
 use crate::types::{GroupName, JobId, Millis, QueueName};
 
 /// The owner of a timer.
@@ -50,6 +51,7 @@ pub struct Ended {
 /// - `deadlines`: the running jobs whose timeout the leader enforces.
 /// - `suspects`: the running jobs that are suspects.
 /// - `sizes`: the sizes of the unfinished jobs.
+/// - `tasks`: the number of jobs of each task.
 /// - `finished`: the completed and cancelled jobs, in finish order.
 /// - `dead` and `dead_ids`: the failed jobs, in finish order and by id.
 /// - `dead_by_sequence`: the jobs of `dead_ids`, in the order of submission.
@@ -71,6 +73,7 @@ pub struct Indexes {
     deadlines: Ordered<(Millis, JobId), ()>,
     suspects: RunningSuspects,
     sizes: Sizes,
+    tasks: TaskCounts,
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
@@ -97,6 +100,10 @@ impl Indexes {
         &self.sizes
     }
 
+    pub(in crate::queue) fn tasks(&self) -> &TaskCounts {
+        &self.tasks
+    }
+
     /// Adds a job to the indexes.
     pub fn enter(&mut self, job: &Job) {
         self.sum.add(job.record());
@@ -110,6 +117,7 @@ impl Indexes {
             self.results.enter(job);
             self.suspects.enter(job);
             self.sizes.count(job, true);
+            self.tasks.enter(job);
         }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
@@ -240,6 +248,7 @@ impl Indexes {
             self.results.leave(job);
             self.suspects.leave(job);
             self.sizes.count(job, false);
+            self.tasks.leave(job);
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}

@@ -305,3 +305,25 @@ fn newest_jobs_follow_the_order_of_submission() {
     assert_eq!(next.json()["jobs"][0]["id"], ids[1]);
     assert_eq!(api(&format!("&by_submission=true&before={}", "8".repeat(32))).status, 409);
 }
+
+#[test]
+fn task_figures_survive_purges_and_other_submits_and_omit_postponements() {
+    let cluster = Cluster::start("web task counters", 1, &[]);
+    let addr = cluster.addr(1);
+    let ids = submit(&cluster, [task("charge", "fails"), task("charge", "later")]);
+    work(&cluster, 2, |payload| match payload {
+        "later" => json!({"error": "busy", "retry_after_ms": 3_600_000}),
+        _ => json!({"error": "declined"}),
+    });
+    assert_eq!(post(addr, &format!("do=purge&id={}", ids[0])).status, 303);
+    let bulk = json!({"queue": "idle", "payload": "x", "meta": {"task": "bulk"}});
+    submit(&cluster, vec![bulk; 2000]);
+    let tasks = get(addr, "/tasks?range=1h").text();
+    let row = |name| text_between(&tasks, &format!("data-key=\"{name}\""), "</tr>");
+    assert_eq!(row("charge"), "charge Queue tasks &lt;0.1 1 1 0 0 1 100%");
+    assert_eq!(row("bulk"), "bulk Queue idle 33.3 2,000 0 0 0 0");
+    assert_eq!(tasks.matches("class=\"spark\"").count(), 2);
+    let charts = get(addr, "/?range=1h").text();
+    assert!(charts.contains("Failures, last 1h: peak 1\""), "{charts}");
+    assert_eq!(charts.matches("Failed attempts: 1").count(), 1);
+}

@@ -10,6 +10,7 @@ use maud::{Markup, html};
 
 pub(crate) use self::backlog::BacklogHistory;
 use self::backlog::{EXAMINED_QUEUES_MAX, Sample};
+pub(crate) use self::plot::task_chart;
 use self::plot::{Chart, Line, Shape, Unit};
 use self::range::Range;
 use crate::jobs::duration::format_ms;

@@ -6,6 +6,7 @@
 use maud::{Markup, html};
 
 use crate::jobs::duration::format_ms;
+use crate::replica::task_rates::TaskEvents;
 use crate::types::Millis;
 use crate::web::pages::charts::Range;
 use crate::web::pages::layout::Frame;
@@ -174,6 +175,35 @@ impl Chart {
                 }
             }
         } }
+    }
+}
+
+/// Draws a task's events small enough for a table row. Each chart has its own scale.
+pub(crate) fn task_chart(buckets: &[TaskEvents]) -> Markup {
+    let series = |label, tone, shape, value: fn(&TaskEvents) -> u64| {
+        let values = buckets.iter().map(value).map(|count| (count > 0).then_some(count)).collect();
+        Line { label, tone, shape, values }
+    };
+    // The failed jobs cover the foot of the bar of all finished jobs.
+    let lines = [
+        series("submitted", "running", Shape::Area, |it| it.submitted),
+        series("finished", "completed", Shape::Bars, |it| it.completed + it.failed),
+        series("failed", "failed", Shape::Bars, |it| it.failed),
+    ];
+    let scale = lines.iter().map(Line::peak).max().unwrap_or_default().max(1);
+    let peaks = lines.each_ref().map(|line| format!("{} {}", number(line.peak()), line.label));
+    let width = buckets.len() as u64 * BUCKET_WIDTH;
+    html! {
+        svg .spark role="img" aria-label={ "Peaks: " (peaks.join(", ")) }
+            viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" {
+            @for line in &lines {
+                @let (fill, stroke) = line.paths(scale);
+                g class=(line.tone) {
+                    path .fill .area[line.shape == Shape::Area] d=(fill) {}
+                    path .stroke d=(stroke) {}
+                }
+            }
+        }
     }
 }
 

@@ -7,7 +7,6 @@ mod outline;
 mod scan;
 mod stalled;
 mod state;
-mod tasks;
 mod text;
 
 pub(crate) use self::failing_cron::CronFailure;
@@ -16,4 +15,3 @@ pub(crate) use self::outline::{Node, outline, urgency};
 pub(crate) use self::scan::{Budget, Found, related};
 pub(crate) use self::stalled::{Stalled, awaits_retry};
 pub(crate) use self::state::{Count, State, StateCounts, find_queue, ready_since};
-pub(crate) use self::tasks::{TaskSample, TaskStatistics};

@@ -41,7 +41,7 @@ impl Budget {
     pub(crate) const ACTION: Self = Self { candidates: usize::MAX, time: Duration::from_secs(8) };
 
     #[cfg(test)]
-    pub(super) fn untimed(candidates: usize) -> Self {
+    fn untimed(candidates: usize) -> Self {
         Self { candidates, time: Duration::from_secs(3600) }
     }
 }

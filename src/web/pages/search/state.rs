@@ -41,9 +41,7 @@ impl State {
             Status::Pending => match job.extra.as_deref().filter(|_| job.is_held()) {
                 None => Self::Ready,
                 Some(extra) if extra.is_tied_up() || extra.held_ms.is_none() => Self::Blocked,
-                Some(extra) if extra.past.back().is_some_and(|it| it.attempt < job.attempt) => {
-                    Self::Retrying
-                }
+                Some(_) if job.is_backing_off() => Self::Retrying,
                 Some(_) => Self::Scheduled,
             },
             Status::Running => Self::Running,

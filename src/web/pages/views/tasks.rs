@@ -1,63 +1,97 @@
-//! The page that lists tasks, with their rates, failure rates and durations.
+//! The page that lists tasks, with their rates, failure rates, durations and charts.
 
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
 
-use crate::collections;
-use crate::format::times;
+use crate::collections::{self, CollectExt};
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
-use crate::types::{Millis, QueueName};
+use crate::queue::task_counts::StoredJobs;
+use crate::replica::rates::Rates;
+use crate::replica::task_rates::{DURATIONS_MAX, Period, TASKS_MAX, TaskEvents, TaskSeries};
+use crate::types::Millis;
+use crate::web::pages::charts::task_chart;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
-use crate::web::pages::search::{Budget, TaskSample, TaskStatistics};
-use crate::web::pages::widgets::display::{count, number};
+use crate::web::pages::widgets::display::number;
 use crate::web::pages::widgets::links::{list_url, task_terms, to_queue};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-/// A period's name and length.
-type Period = (&'static str, u64);
-
-const HOUR: Period = ("1h", 3_600_000);
-const PERIODS: [Period; 4] = [("5m", 300_000), HOUR, ("24h", 86_400_000), ("7d", 604_800_000)];
-
 /// Maximum tasks to list.
 const SHOWN_MAX: usize = 200;
 
-pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
-    let parse = |name: &str| {
-        let period = PERIODS.into_iter().find(|period| period.0 == name);
-        period.ok_or_else(|| format!("expected one of {}", PERIODS.map(|it| it.0).join(", ")))
-    };
-    let period = call.query.by("range", parse)?.unwrap_or(HOUR);
-    draw(call, Tab::Tasks, move |seen, frame| Ok(Content::live("Tasks", body(seen, frame, period))))
-        .await
+/// Maximum tasks with stored jobs to examine.
+const EXAMINED_MAX: usize = 10_000;
+
+struct Task<'a> {
+    name: &'a str,
+    stored: StoredJobs,
+    series: Option<&'a TaskSeries>,
+    /// The events of the period. `None` in a historical view.
+    events: Option<TaskEvents>,
 }
 
-fn body(seen: &Seen<'_>, frame: &Frame, (period, period_ms): Period) -> Markup {
-    let since = Millis(frame.now.0.saturating_sub(period_ms));
-    let sample = TaskSample::new(seen.machine, since, frame.now, Budget::PAGE);
-    let mut tasks: Vec<_> = sample.tasks.iter().collect();
-    collections::sort_by_key(&mut tasks, |(_, task)| Reverse(task.counts.total()));
+impl Task<'_> {
+    fn activity(&self) -> u64 {
+        let events = self.events.map_or(0, |it| it.submitted + it.completed + it.failed);
+        events + self.stored.counts.pending + self.stored.counts.running
+    }
+}
+
+pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+    let parse = |name: &str| {
+        let period = Period::ALL.into_iter().find(|period| period.name == name);
+        period
+            .ok_or_else(|| format!("expected one of {}", Period::ALL.map(|it| it.name).join(", ")))
+    };
+    let period = call.query.by("range", parse)?.unwrap_or(Period::HOUR);
+    let started = call.ctx.shared.info.started;
+    draw(call, Tab::Tasks, move |seen, frame| {
+        Ok(Content::live("Tasks", body(seen, frame, period, started)))
+    })
+    .await
+}
+
+/// Returns the tasks that have stored jobs or events in the period, the busiest first.
+fn busiest<'a>(seen: &Seen<'a>, period: Period, now: Millis) -> Vec<Task<'a>> {
+    let (machine, rates) = (seen.machine, seen.rates.map(Rates::tasks));
+    let stored = machine.tasks().take(EXAMINED_MAX).map(|(name, _)| name);
+    let names = stored.chain(rates.into_iter().flat_map(|rates| rates.names())).collect_set();
+    let all = names.into_iter().map(|name| {
+        let series = rates.and_then(|rates| rates.get(name));
+        let events = series.map(|series| series.total(period, now)).unwrap_or_default();
+        let events = rates.is_some().then_some(events);
+        Task { name, stored: machine.stored_jobs_of(name), series, events }
+    });
+    let mut tasks: Vec<Task<'a>> =
+        all.filter(|task| task.stored.counts.total() > 0 || task.activity() > 0).collect();
+    collections::sort_by_key(&mut tasks, |task| Reverse(task.activity()));
+    tasks
+}
+
+/// `started` is when this node started.
+fn body(seen: &Seen<'_>, frame: &Frame, period: Period, started: Millis) -> Markup {
+    let mut tasks = busiest(seen, period, frame.now);
+    let (found, since) = (tasks.len(), period.start(frame.now));
     tasks.truncate(SHOWN_MAX);
-    collections::sort_by_key(&mut tasks, |(name, _)| *name);
+    collections::sort_by_key(&mut tasks, |task| task.name);
     html! {
         div .title {
             h1 { "Tasks" }
-            span .dim { @if let Some(since) = sample.since {
-                "Jobs submitted since " (frame.clock(since))
-            } }
-            nav .segments .actions aria-label="Time range" { @for (name, _) in PERIODS {
-                a href=(frame.link(&format!("tasks?range={name}")))
-                    aria-current=[(name == period).then_some("true")] { (name) }
-            } }
+            @if seen.rates.is_some() {
+                span .dim { "Counted by this node since " (frame.clock(since.max(started))) }
+                nav .segments .actions aria-label="Time range" { @for other in Period::ALL {
+                    a href=(frame.link(&format!("tasks?range={}", other.name)))
+                        aria-current=[(other == period).then_some("true")] { (other.name) }
+                } }
+            } @else { span .dim { "The jobs that were stored at this time" } }
         }
-        @if sample.is_partial { p #partial .notice {
-            "The last " (period) " has too many jobs to examine, so these figures cover only "
-            @if let Some(since) = sample.since { "the last " (roughly(frame.now.since(since))) "." }
-            @else { "a sample of them." }
-        } }
+        @if seen.rates.is_some_and(|rates| rates.tasks().has_gaps_since(since)) {
+            p #partial .notice {
+                "A node counts at most " (TASKS_MAX) " tasks, so some figures are too low."
+            }
+        }
         @if tasks.is_empty() {
             p .empty {
                 "No tasks in this period. A job's task is its metadata entry " code { "task" } "."
@@ -65,81 +99,80 @@ fn body(seen: &Seen<'_>, frame: &Frame, (period, period_ms): Period) -> Markup {
         } @else {
             div .table { table #tasks .cards {
                 thead { tr {
-                    th { "Task" } th .end title="Jobs submitted per minute" { "Jobs/min" }
+                    th { "Task" }
+                    th { span .legend {
+                        span .running { "Submitted" } span .completed { "Completed" }
+                        span .failed { "Failed" }
+                    } }
+                    th .end title="Jobs submitted per minute" { "Jobs/min" }
                     th .end { "Pending" }
                     th .end title="Pending jobs that wait for a retry" { "Retrying" }
                     th .end { "Running" }
                     th .end { "Completed" } th .end { "Failed" } th .end { "Failure rate" }
                     th .end { "Median" } th .end title="95th percentile" { "p95" }
                 } }
-                tbody data-hold {
-                    @for (name, task) in &tasks { (row(seen, frame, name, task, sample.since)) }
-                }
+                tbody data-hold { @for task in &tasks { (row(frame, task, period)) } }
             } }
             p .note {
-                @if sample.tasks.len() > SHOWN_MAX {
+                @if found > SHOWN_MAX {
                     "Showing the " (SHOWN_MAX) " busiest of "
-                    (number(sample.tasks.len() as u64)) " tasks. "
+                    @if found >= EXAMINED_MAX { "at least " } (number(found as u64)) " tasks. "
                 }
-                "The failure rate is the share of failed jobs among completed and failed ones, "
-                "without those that failed because of an input. Durations are those of the last "
-                "attempts of completed jobs. Purged jobs are not counted, and completed jobs are "
-                "purged sooner than failed ones."
+                @if seen.rates.is_some() {
+                    "Pending, retrying and running jobs are counted now, and the others over the "
+                    "period, even if they were purged. The failure rate leaves out the jobs that "
+                    "failed because of an input. Durations are those of the last attempts of the "
+                    "latest " (DURATIONS_MAX) " completed jobs. Each chart has its own scale."
+                }
             }
         }
     }
 }
 
-fn row(
-    seen: &Seen<'_>,
-    frame: &Frame,
-    name: &str,
-    task: &TaskStatistics<'_>,
-    since: Option<Millis>,
-) -> Markup {
+fn row(frame: &Frame, task: &Task<'_>, period: Period) -> Markup {
+    let Task { name, stored: StoredJobs { counts, retrying }, series, events } = *task;
     let all = task_terms(name);
-    let recent = since.map_or_else(|| all.clone(), |at| all.with("since", times::written(at)));
     let cell = |status: &str, count: u64| {
         html! {
             td .end .zero[count == 0] .error[count > 0 && status == "failed"] data-label=(status) {
-                a href=(list_url(frame, &recent.with("status", status))) { (number(count)) }
+                a href=(list_url(frame, &all.with("status", status))) { (number(count)) }
             }
         }
     };
-    let purges_early =
-        |queue: &&QueueName| seen.machine.rules(queue).is_some_and(|it| it.retain.is_some());
-    let (failed, finished) = task.failure_rate();
+    let queues = series.map(TaskSeries::queues).unwrap_or_default();
+    let TaskEvents { submitted, completed, failed, failed_waiting } = events.unwrap_or_default();
+    let failed_alone = failed - failed_waiting;
+    let finished = failed_alone + completed;
+    let duration_ms = |percent: usize| series?.duration_ms(period.start(frame.now), percent);
     html! {
         tr data-key=(name) {
             td .main {
                 strong { a href=(list_url(frame, &all)) { bdi { (name) } } }
                 div .detail {
-                    @if let Some(queue) = task.queues.first() { "Queue " (to_queue(frame, queue)) }
-                    @if task.queues.len() > 1 {
-                        " and " (count(task.queues.len() as u64 - 1, "other", "others"))
-                    }
-                    @if task.failed_waiting > 0 {
-                        " \u{b7} " (number(task.failed_waiting)) " failed because of an input"
-                    }
-                    @if task.queues.iter().any(purges_early) {
-                        " \u{b7} a retention rule may have purged completed jobs"
+                    @if let Some(queue) = queues.first() { "Queue " (to_queue(frame, queue)) }
+                    @if queues.len() > 1 { " and others" }
+                    @if failed_waiting > 0 {
+                        " \u{b7} " (number(failed_waiting)) " failed because of an input"
                     }
                 }
             }
-            td .end data-label="jobs/min" { @if let Some(since) = since {
-                (ratio(task.counts.total() * 60_000, frame.now.since(since).max(1000)))
-            } }
-            (cell("pending", task.counts.pending))
-            (cell("retrying", task.retrying))
-            (cell("running", task.counts.running))
-            (cell("completed", task.counts.completed))
-            (cell("failed", task.counts.failed))
-            td .end .zero[failed == 0] .error[failed > 0] data-label="failure rate" {
-                @if finished > 0 { (ratio(failed * 100, finished)) "%" }
+            td {
+                @if let Some(series) = series { (task_chart(&series.buckets(period, frame.now))) }
+            }
+            td .end data-label="jobs/min" {
+                @if events.is_some() { (ratio(submitted * 60_000, period.length_ms())) }
+            }
+            (cell("pending", counts.pending))
+            (cell("retrying", retrying))
+            (cell("running", counts.running))
+            (cell("completed", events.map_or(counts.completed, |it| it.completed)))
+            (cell("failed", events.map_or(counts.failed, |it| it.failed)))
+            td .end .zero[failed_alone == 0] .error[failed_alone > 0] data-label="failure rate" {
+                @if finished > 0 { (ratio(failed_alone * 100, finished)) "%" }
             }
             @for (label, percent) in [("median", 50), ("p95", 95)] {
                 td .end data-label=(label) {
-                    @if let Some(ms) = task.duration_ms(percent) { (roughly(ms)) }
+                    @if let Some(ms) = duration_ms(percent) { (roughly(ms)) }
                 }
             }
         }
