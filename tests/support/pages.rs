@@ -3,9 +3,10 @@
 use super::harness::{Cluster, until};
 
 /// Every page that exists in an empty cluster.
-pub const PAGES: [&str; 11] = [
+pub const PAGES: [&str; 12] = [
     "/",
     "/jobs",
+    "/workflows",
     "/failed",
     "/queues",
     "/queues/default",

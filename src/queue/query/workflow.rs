@@ -14,6 +14,10 @@ use crate::types::JobId;
 /// Maximum length of a stage's name.
 const NAME_BYTES_MAX: usize = 128;
 
+/// A page of workflows ends after examining this many jobs. This exceeds the largest workflow, so
+/// that one which is examined again on later pages leaves room for others.
+const LISTED_JOBS_MAX: usize = WORKFLOW_JOBS_MAX + 20_000;
+
 /// The jobs of a workflow, and the stages that they form.
 #[derive(Debug)]
 pub(crate) struct WorkflowGraph<'a> {
@@ -52,6 +56,34 @@ impl Machine {
         let is_stale = |job: &&Job| job.status == Status::Completed && self.has_stale_work(job);
         let stale = jobs.iter().copied().filter(is_stale).collect();
         Some(WorkflowGraph { origin, jobs, stages, is_too_large, stale })
+    }
+
+    /// Returns up to `limit` workflows, and the `before` of the next page. A workflow's position is
+    /// the sequence number of its newest dependent or callback, and the highest comes first.
+    pub(crate) fn workflows(
+        &self,
+        before: Option<u64>,
+        limit: usize,
+    ) -> (Vec<WorkflowGraph<'_>>, Option<u64>) {
+        let (mut graphs, mut seen, mut examined) = (Vec::new(), BTreeSet::<u64>::new(), 0);
+        for (sequence, id) in self.submissions.readers().below(before.as_ref()) {
+            if seen.contains(sequence) {
+                continue;
+            }
+            if graphs.len() >= limit || examined >= LISTED_JOBS_MAX {
+                return (graphs, Some(sequence + 1));
+            }
+            let Some(graph) = self.workflow(*id) else { continue };
+            examined += graph.jobs.len();
+            let readers = || graph.jobs.iter().filter(|job| job.has_inputs()).map(|it| it.sequence);
+            // An earlier page has listed a workflow that has a newer reader.
+            let is_new = readers().all(|other| other <= *sequence);
+            seen.extend(readers());
+            if is_new && graph.jobs.len() > 1 {
+                graphs.push(graph);
+            }
+        }
+        (graphs, None)
     }
 
     /// Searches breadth first, and returns whether it stopped at the limit.

@@ -53,6 +53,7 @@ async fn page(
         ["jobs", id, "body"] => job::download_body(call, parse(id)?).await,
         ["jobs", id, "edit"] => job_edit::page(call, parse(id)?).await,
         ["batches", id] => batch::page(call, parse(id)?).await,
+        ["workflows"] => workflow::list::page(call).await,
         ["workflows", id] => workflow::page(call, parse(id)?).await,
         ["tasks"] => tasks::page(call).await,
         ["failed"] => failed::page(call).await,

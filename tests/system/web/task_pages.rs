@@ -327,3 +327,24 @@ fn task_figures_survive_purges_and_other_submits_and_omit_postponements() {
     assert!(charts.contains("Failures, last 1h: peak 1\""), "{charts}");
     assert_eq!(charts.matches("Failed attempts: 1").count(), 1);
 }
+
+#[test]
+fn each_workflow_is_listed_once_and_its_graph_has_every_edge() {
+    let cluster = Cluster::start("web workflows", 1, &[]);
+    let addr = cluster.addr(1);
+    let mut roots = submit(&cluster, (0..60).map(|_| task("fetch", "1")));
+    let parsed = submit(&cluster, roots.iter().map(|root| chained("parse", root)));
+    submit(&cluster, [task("alone", "1")]);
+    // The oldest workflow becomes the newest, and gains an edge that skips a stage.
+    let mut last = task("publish", "1");
+    last["after"] = json!([roots[0], parsed[0]]);
+    submit(&cluster, [last]);
+    roots.rotate_left(1);
+    roots.reverse();
+
+    let first = get(addr, "/workflows").text();
+    let older = links("/workflows", &first).into_iter().find(|it| it.contains("before=")).unwrap();
+    assert_eq!([rows(addr, "/workflows"), rows(addr, &older)].concat(), roots);
+    let stages = section(&cluster, &format!("/workflows/{}", roots[0]), "stages");
+    assert!(stages.contains("After fetch, parse"), "{stages}");
+}

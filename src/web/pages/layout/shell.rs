@@ -17,6 +17,7 @@ pub(crate) enum Tab {
     Overview,
     Jobs,
     Tasks,
+    Workflows,
     Failed,
     Queues,
     Workers,
@@ -27,10 +28,11 @@ pub(crate) enum Tab {
 }
 
 /// Each tab's name, path, and shortcut key after `g`.
-const TABS: [(Tab, &str, &str, &str); 9] = [
+const TABS: [(Tab, &str, &str, &str); 10] = [
     (Tab::Overview, "Overview", "./", "o"),
     (Tab::Jobs, "Jobs", "jobs", "j"),
     (Tab::Tasks, "Tasks", "tasks", "t"),
+    (Tab::Workflows, "Workflows", "workflows", "r"),
     (Tab::Failed, "Failed", "failed", "f"),
     (Tab::Queues, "Queues", "queues", "q"),
     (Tab::Workers, "Workers", "workers", "w"),

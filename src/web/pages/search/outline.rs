@@ -43,7 +43,6 @@ pub(crate) fn outline<'a>(graph: &'a WorkflowGraph<'a>, origin: JobId) -> Vec<No
             nodes.push(Node { stages: group.into_iter().map(|it| it.1).collect(), row, after });
         }
     }
-    remove_implied_edges(&mut nodes);
     nodes
 }
 
@@ -90,16 +89,5 @@ pub(crate) fn urgency(job: &Job) -> u8 {
         Status::Pending => 2,
         Status::Failed | Status::Cancelled => 3,
         Status::Completed => 4,
-    }
-}
-
-/// Removes the edges that a longer path implies (transitive reduction).
-fn remove_implied_edges(nodes: &mut [Node<'_>]) {
-    let mut ancestors: Vec<BTreeSet<usize>> = Vec::new();
-    for node in nodes {
-        let inherited = node.after.iter().filter_map(|at| ancestors.get(*at)).flatten();
-        let indirect = inherited.copied().collect_set();
-        node.after.retain(|at| !indirect.contains(at));
-        ancestors.push(&indirect | &node.after);
     }
 }

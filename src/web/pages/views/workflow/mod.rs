@@ -1,5 +1,7 @@
 //! The page for a workflow: its first failure, a graph of its stages, and its jobs.
 
+pub(crate) mod list;
+
 use std::ops::RangeInclusive;
 
 use maud::{Markup, html};
@@ -70,7 +72,7 @@ impl Selection {
 
 pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
     let selection = Selection::parse(&mut call.query)?;
-    draw(call, Tab::Jobs, move |seen, frame| {
+    draw(call, Tab::Workflows, move |seen, frame| {
         let graph = seen.machine.workflow(id).ok_or_else(|| no_such_job(seen.machine, id))?;
         Ok(content(frame, id, &graph, &selection))
     })

@@ -1,0 +1,80 @@
+//! The page that lists workflows, by their most recently submitted dependent or callback.
+
+use maud::{Markup, html};
+
+use super::{name, verdict};
+use crate::jobs::job::Status;
+use crate::net::http::messages::Response;
+use crate::queue::query::workflow::{WorkflowGraph, first_failure, status_counts};
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::search::failure;
+use crate::web::pages::widgets::display::number;
+use crate::web::pages::widgets::links::{to_queue, workflow_url};
+use crate::web::pages::widgets::states::stacked_bar;
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+/// Workflows per page.
+const SHOWN: usize = 50;
+
+pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+    let before: Option<u64> = call.query.get("before")?;
+    draw(call, Tab::Workflows, move |seen, frame| {
+        Ok(Content::live("Workflows", body(seen, frame, before)))
+    })
+    .await
+}
+
+fn body(seen: &Seen<'_>, frame: &Frame, before: Option<u64>) -> Markup {
+    let (graphs, next) = seen.machine.workflows(before, SHOWN);
+    html! {
+        div .title { h1 { "Workflows" } span .dim { "Newest first" } }
+        @if graphs.is_empty() {
+            p .empty {
+                @if next.is_some() { "No workflows so far." }
+                @else { "No workflows. A workflow consists of jobs that wait for each other." }
+            }
+        } @else {
+            div .table { table #workflows .cards {
+                thead { tr {
+                    th { "Workflow" } th { "Status" } th { "Completed jobs" } th { "First queue" }
+                    th .end { "Submitted" }
+                } }
+                tbody data-hold { @for graph in &graphs { (row(frame, graph)) } }
+            } }
+        }
+        div #paging .paging {
+            @if before.is_some() { a .button href=(frame.link("workflows")) { "First page" } }
+            @if let Some(next) = next {
+                a .button rel="next" href=(frame.link(&format!("workflows?before={next}"))) {
+                    "Older \u{2192}"
+                }
+            }
+        }
+    }
+}
+
+fn row(frame: &Frame, graph: &WorkflowGraph<'_>) -> Markup {
+    let Some(first) = graph.jobs.first() else { return html! {} };
+    let counts = status_counts(&graph.jobs);
+    html! {
+        tr data-key=(first.id) {
+            td .main {
+                strong { a href=(workflow_url(frame, first.id)) { bdi { (name(graph)) } } }
+                @if let Some(job) = first_failure(&graph.jobs) {
+                    div .detail .error[job.status == Status::Failed] {
+                        bdi { (job.stage_name()) } ": " (failure::summary(job).unwrap_or_default())
+                    }
+                }
+            }
+            td .nowrap { (verdict(counts, !graph.stale.is_empty())) }
+            td .nowrap data-label="completed" {
+                (number(counts.completed)) " of " (number(counts.total()))
+                @if graph.is_too_large { "+" }
+                (stacked_bar(&Status::ALL.map(|status| (status.as_str(), counts.of(status)))))
+            }
+            td .nowrap data-label="queue" { (to_queue(frame, &first.queue)) }
+            td .end { (frame.when(first.created_ms)) }
+        }
+    }
+}
