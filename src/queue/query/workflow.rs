@@ -127,6 +127,24 @@ impl Machine {
         first_failure(&found).filter(|it| it.status == Status::Cancelled || !it.ended_waiting())
     }
 
+    /// Returns the other jobs that failed without running because of `causes`, directly or not. An
+    /// array is left out: it follows its elements, and its own retry would repeat all of them.
+    pub(crate) fn failed_because_of<'a>(&'a self, causes: &[&'a Job]) -> Vec<&'a Job> {
+        let mut seen: BTreeSet<u64> = causes.iter().map(|job| job.sequence).collect();
+        let (mut open, mut found) = (causes.to_vec(), Vec::<&'a Job>::new());
+        while let Some(job) = open.pop() {
+            for reader in self.readers_of(job) {
+                let is_consequence = reader.status == Status::Failed && reader.ended_waiting();
+                if is_consequence && seen.insert(reader.sequence) {
+                    open.push(reader);
+                    found.extend((!reader.is_array()).then_some(reader));
+                }
+            }
+        }
+        found.sort_unstable_by_key(|job| job.sequence);
+        found
+    }
+
     /// Iterates over a job's prerequisites, and the members of its batch.
     pub(crate) fn inputs_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
         let members = job.members().map(|_| self.relations.members_after(job.id, job.sequence));

@@ -348,3 +348,37 @@ fn each_workflow_is_listed_once_and_its_graph_has_every_edge() {
     let stages = section(&cluster, &format!("/workflows/{}", roots[0]), "stages");
     assert!(stages.contains("After fetch, parse"), "{stages}");
 }
+
+#[test]
+fn retry_by_cause_includes_the_later_stages_on_request() {
+    let cluster = Cluster::start("web retry cause", 1, &[]);
+    let addr = cluster.addr(1);
+    let roots = submit(&cluster, [task("resize", "1"), task("other", "1")]);
+    let next = submit(&cluster, roots.iter().map(|root| chained("upload", root)));
+    let last = submit(&cluster, [chained("publish", &next[0])]).remove(0);
+    work(&cluster, 2, |_| json!({"error": "disk full"}));
+    let failed =
+        || [&roots[0], &next[0], &last, &next[1]].map(|id| status(&cluster, id) == "failed");
+    until("all stages fail", || (failed() == [true; 4]).then_some(()));
+
+    let entry = &cluster.json(&["cluster", "status"])["commit_index"];
+    let like = format!("like={}&entry={entry}", roots[0]);
+    assert!(!get(addr, "/failed").text().contains(r#"name="do" value="retry""#));
+    let question = post(addr, &format!("ask=retry&{like}")).text();
+    assert!(question.contains("Also retry the 2 jobs that failed because of"), "{question}");
+    assert_eq!(post(addr, &format!("do=purge&{like}&dependents=yes")).status, 400);
+    assert_eq!(post(addr, &format!("do=retry&{like}&dependents=yes")).status, 303);
+    assert_eq!(failed(), [false, false, false, true]);
+}
+
+#[test]
+fn overview_reports_a_job_that_fits_no_worker() {
+    let cluster = Cluster::start("web misfit", 1, &[]);
+    // The node's worker has registered once it has run a job.
+    cluster.ok(&["submit", "--wait", "--", "true"]);
+    cluster.ok(&["submit", "--queue", "train", "--in", "1h", "--", "true"]);
+    assert!(!section(&cluster, "/", "verdict").contains("cannot start"));
+    cluster.ok(&["submit", "--queue", "train", "--need", "gpu=4", "--", "true"]);
+    let verdict = section(&cluster, "/", "verdict");
+    assert!(verdict.contains("queue train cannot start") && verdict.contains("gpu"), "{verdict}");
+}

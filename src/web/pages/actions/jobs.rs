@@ -214,11 +214,33 @@ async fn confirm_similar(
         if targets.is_empty() {
             return Err(Refusal::invalid("no matching jobs"));
         }
-        let scope = html! { p .dim { "Jobs that fail later are not affected." } };
+        let scope = html! {
+            (offer_dependents(machine, operation, &targets))
+            p .dim { "Jobs that fail later are not affected." }
+        };
         let fields = vec![("like", like.to_string()), ("entry", entry.to_string())];
         Ok(operation.confirmation(&targets, &scope, fields))
     })
     .await?
+}
+
+/// Offers to extend a retry to the jobs that failed because of its targets.
+fn offer_dependents(machine: &Machine, operation: Operation, targets: &[&Job]) -> Markup {
+    let count =
+        if operation == Operation::Retry { machine.failed_because_of(targets).len() } else { 0 };
+    html! {
+        @if count > 0 { p .choices { label {
+            input type="checkbox" name="dependents" value="yes" checked;
+            "Also retry the " (jobs(count as u64)) " that failed because of "
+            (if targets.len() == 1 { "this job" } else { "these" })
+        } } }
+    }
+}
+
+/// Returns the ids of `targets`, and optionally of the jobs that failed because of them.
+fn target_ids(machine: &Machine, targets: &[&Job], with_dependents: bool) -> Vec<JobId> {
+    let dependents = if with_dependents { machine.failed_because_of(targets) } else { Vec::new() };
+    targets.iter().chain(&dependents).map(|job| job.id).collect()
 }
 
 /// Returns the failed jobs that have the same queue and cause as the job `like`.
@@ -253,6 +275,7 @@ pub(super) async fn confirm_matching(
             p .chips { @for (name, value) in filter.terms.pairs() {
                 span .tag { (name) ": " (value) }
             } }
+            (offer_dependents(machine, operation, &found.jobs))
             p .dim { (operation.rule()) " Jobs that match the filter later are not affected." }
             @if found.next.is_some() {
                 p .notice { "More jobs may match. Repeat the action for the rest." }
@@ -279,6 +302,8 @@ async fn targets(
     let (filter, like) = (form.text("filter")?, form.get::<JobId>("like")?);
     let (entry, count) = (form.get("entry")?.map(Index), form.get::<usize>("count")?);
     let is_confirmed = form.text("confirmed")?.is_some();
+    let with_dependents =
+        operation == Operation::Retry && entry.is_some() && form.text("dependents")?.is_some();
     let ids: Vec<JobId> = match (filter, like, entry) {
         (Some(filter), _, Some(entry)) if is_confirmed => {
             let filter = parse_filter(frame, &filter)?;
@@ -289,13 +314,13 @@ async fn targets(
                 if found.is_partial && found.jobs.len() < limit {
                     return Err(Refusal::invalid(SEARCH_TIMED_OUT));
                 }
-                Ok(found.jobs.iter().map(|job| job.id).collect())
+                Ok(target_ids(machine, &found.jobs, with_dependents))
             };
             at_entry(call, entry, select).await??
         }
         (_, Some(like), Some(entry)) => {
             let select = move |machine: &Machine| {
-                similar_failures(machine, like).iter().map(|job| job.id).collect()
+                target_ids(machine, &similar_failures(machine, like), with_dependents)
             };
             at_entry(call, entry, select).await?
         }

@@ -60,7 +60,9 @@ pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>
                     th .end { "Last failure" } (hidden_heading("Actions"))
                 } }
                 tbody data-hold {
-                    @for group in groups.iter().take(GROUPS_SHOWN) { (row(frame, group, is_complete)) }
+                    @for group in groups.iter().take(GROUPS_SHOWN) {
+                        (row(seen, frame, group, is_complete))
+                    }
                 }
             } } }
             @if groups.len() > GROUPS_SHOWN { p .note {
@@ -76,13 +78,15 @@ pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>
 }
 
 /// Unless the groups are complete, a retry may include older jobs than those counted.
-fn row(frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
+fn row(seen: &Seen<'_>, frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
     let Group { cause, count, newest } = group;
     let terms = Terms::default().with("status", "failed").with("queue", &newest.queue);
     let (like, entry) = (newest.id.to_string(), frame.applied.to_string());
     let label = if is_complete { format!("Retry {}", jobs(*count)) } else { "Retry all".into() };
     // The next row moves up after a retry, so a repeated click must not retry all of its jobs.
-    let button = if *count > 1 || !is_complete { confirmed } else { button };
+    // The confirmation also offers to retry the jobs that failed because of these.
+    let asks = *count > 1 || !is_complete || seen.machine.is_in_workflow(newest);
+    let button = if asks { confirmed } else { button };
     let pattern = failure::pattern(newest).unwrap_or_default();
     let example = failure::summary(newest).filter(|summary| !pattern.starts_with(summary.as_str()));
     html! {

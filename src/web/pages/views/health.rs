@@ -95,6 +95,7 @@ pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
         let checked = number(QUEUES_MAX as u64);
         found.push(warn(html! { "Only the first " (checked) " queues were checked." }));
     }
+    found.extend(misfit(seen, frame));
     found.extend(stalled(seen, frame));
     found.extend(failures(seen, frame));
     found
@@ -137,6 +138,24 @@ fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Op
             (wait_reasons::sentence(frame, &why, reason))
         }
         a .button .small href=(job_url(frame, id)) { "View job" }
+    }))
+}
+
+/// Reports a job that is too large for every live worker, even if other jobs are ahead of it.
+fn misfit(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
+    let (job, why) = seen.machine.first_misfit()?;
+    // A job without any worker is reported with its queue.
+    if stuck_job(seen, frame, &job.queue, job.id).is_some()
+        && stuck(seen, frame, &job.queue).is_some()
+    {
+        return None;
+    }
+    Some(bad(html! {
+        span {
+            "A job in queue " (to_queue(frame, &job.queue)) " cannot start: "
+            (why.trim_end_matches('.')) ". Add a suitable worker, or edit the job."
+        }
+        a .button .small href=(job_url(frame, job.id)) { "View job" }
     }))
 }
 
