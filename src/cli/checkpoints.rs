@@ -131,6 +131,9 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         let duration = clock::monotonic().saturating_sub(started);
         let (operation, duration_ms) = (Operation::SaveStep, duration.as_millis().try_into().ok());
         send(&CheckpointWrite { operation, value: output.clone(), duration_ms, ..claim })?;
+    } else {
+        // The web UI looks for this line.
+        narrate(&format!("raftq: step {:?} failed", args.name));
     }
     out.bytes(&output).and_then(|()| out.flush()).map(|()| code)
 }

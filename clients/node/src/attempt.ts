@@ -4,7 +4,9 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { inspect } from 'node:util';
 
 import { wrong } from './check.js';
-import { type CheckpointStore, Checkpoints, type Cursor, type Saved } from './checkpoints.js';
+import {
+  type CheckpointStore, Checkpoints, type Cursor, type Saved, failedStepLine,
+} from './checkpoints.js';
 import { stackTrace, summarize } from './error-text.js';
 import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
 import { around } from './hooks.js';
@@ -393,7 +395,7 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
     return { error: text, retry_after_ms: error.delayMs, ...hold };
   }
   // An abort's stack trace shows only this package.
-  if (!(error instanceof Aborted)) host.log(`${stackTrace(error)}\n`);
+  if (!(error instanceof Aborted)) host.log(`${failedStepLine(error)}${stackTrace(error)}\n`);
   const isFinal = error instanceof Final || task?.finalOn?.some((kind) => error instanceof kind);
   return isFinal ? { ...outcome, final: true } : outcome;
 }

@@ -1,6 +1,7 @@
 // Steps and cursors, with which a handler resumes where an earlier attempt stopped (docs/steps.md).
 
 import { handlerFunction, text } from './check.js';
+import { isObject } from './error-text.js';
 import { Final, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
 import { type StepScope, nextTurn } from './step-scope.js';
@@ -62,6 +63,15 @@ function orFinal<T>(action: () => T, prefix = ''): T {
 
 function label(kind: CheckpointWrite['kind'], name: string): string {
   return `${kind} ${JSON.stringify(name)}`;
+}
+
+/** The innermost step that each error came from. */
+const failedSteps = new WeakMap<object, string>();
+
+/** Returns the log line that names the step of an error, if any. The web UI looks for it. */
+export function failedStepLine(error: unknown): string {
+  const name = isObject(error) ? failedSteps.get(error) : undefined;
+  return name === undefined ? '' : `raftq: ${label('step', name)} failed\n`;
 }
 
 function encode(what: string, value: unknown): string {
@@ -143,6 +153,7 @@ export class Checkpoints {
       value = encode(label('step', name), await this.#scope.runStep(run));
     } catch (error) {
       this.#used.delete(name);
+      if (isObject(error) && !failedSteps.has(error)) failedSteps.set(error, name);
       throw error;
     }
     const durationMs = Math.round(performance.now() - started);

@@ -34,6 +34,7 @@ from ._hooks import AttemptOutcome
 from ._logs import sink
 from ._meta import POSITIONAL, UNSET, is_checked
 from ._signature import ON_FAILURE
+from ._steps import failed_step_line
 from ._task import KEEP_OUTPUT_BYTES, BaseTask
 
 if TYPE_CHECKING:
@@ -262,7 +263,7 @@ def failure(
     if isinstance(error, _GROUP):
         text += f"; the first: {error_text(error.exceptions[0])}"
     final = isinstance(error, Final) or is_final(error)
-    return Outcome(error=text, final=final, traceback=_traceback(raised))
+    return Outcome(error=text, final=final, traceback=failed_step_line(error) + _traceback(raised))
 
 
 def conclude(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import json
 import math
 import threading
 import time
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from ._context import Context
 
 T = TypeVar("T")
+
+_FAILED_STEP = "_raftq_step"
 
 
 class _Result(NamedTuple):
@@ -146,7 +149,7 @@ class Ledger:
     def _call(self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map) -> _Result:
         value = None
         if codec.name not in self._results:
-            with run.entered():
+            with run.entered(), _NamingErrors(codec.name):
                 value = function(*args, **kwargs)
         if inspect.iscoroutine(value):
             value.close()
@@ -160,7 +163,7 @@ class Ledger:
         cancellations = _cancellations(run)
         try:
             if codec.name not in self._results:
-                with run.entered():
+                with run.entered(), _NamingErrors(codec.name):
                     value = function(*args, **kwargs)
                     if inspect.isawaitable(value):
                         value = await value
@@ -241,6 +244,26 @@ class Ledger:
         except BaseException:
             self.scope.end(run)
             raise
+
+
+class _NamingErrors:
+    """Records on an exception the innermost step that it came from."""
+
+    def __init__(self, step: str) -> None:
+        self._step = step
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, Exception):
+            vars(error).setdefault(_FAILED_STEP, self._step)
+
+
+def failed_step_line(error: BaseException) -> str:
+    """Returns the log line that names the step of an exception. The web UI looks for it."""
+    step = vars(error).get(_FAILED_STEP)
+    return f"raftq: step {json.dumps(step, ensure_ascii=False)} failed\n" if step else ""
 
 
 def _cancellations(run: Run) -> float:

@@ -138,7 +138,12 @@ impl Context {
         work: impl Future<Output = Result<Bytes, Failure>>,
     ) -> Result<Bytes, Failure> {
         let started = clock::now();
-        let value = self.scope().run_step(work).await.ok_or_else(attempt_ended)??;
+        let value = self.scope().run_step(work).await.ok_or_else(attempt_ended)?;
+        if value.as_ref().is_err_and(|failure| failure.next().retry_after_ms().is_none()) {
+            // The web UI looks for this line.
+            self.log(format!("raftq: step {name:?} failed"));
+        }
+        let value = value?;
         let duration_ms = Some(clock::now().0.saturating_sub(started.0));
         let write = self.write(Operation::SaveStep, name, value.clone());
         self.save(CheckpointWrite { duration_ms, ..write }).await?;

@@ -382,3 +382,15 @@ fn overview_reports_a_job_that_fits_no_worker() {
     let verdict = section(&cluster, "/", "verdict");
     assert!(verdict.contains("queue train cannot start") && verdict.contains("gpu"), "{verdict}");
 }
+
+#[test]
+fn failed_job_names_its_failed_step() {
+    let cluster = Cluster::start("web failed step", 1, &[]);
+    let script = "set -e; raftq step fetch -- true
+        raftq step charge -- sh -c 'echo card declined >&2; exit 3'";
+    let job = json!({"command": ["sh", "-c", script], "env": {"PATH": path_with_raftq()}});
+    let id = submit(&cluster, [job]).remove(0);
+    cluster.raftq(&["wait", &id]);
+    let error = section(&cluster, &format!("/jobs/{id}"), "error");
+    assert!(error.contains("Last failed step: charge card declined"), "{error}");
+}

@@ -45,31 +45,47 @@ pub(crate) fn groups<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> 
 /// Summarizes in one line why a job, or the last attempt of a pending job, did not succeed. If the
 /// error is only an exit code, the last line of output usually has the reason.
 pub(crate) fn summary(job: &Job) -> Option<String> {
-    let (error, output) = match job.status {
-        Status::Failed | Status::Cancelled => {
-            let ending = job.ending.as_ref()?;
-            (ending.error.as_deref().unwrap_or_default(), ending.output())
-        }
-        Status::Pending => {
-            let past = job.extra.as_ref()?.past.back().filter(|it| it.attempt < job.attempt)?;
-            match job.kept_output().map(|kept| &kept.bytes) {
-                Some(Kept::Here(output)) => (&*past.error, &**output),
-                // Reading a large output from disk for every row would be too slow.
-                Some(Kept::Stored(_)) | None => (&*past.error, [].as_slice()),
-            }
-        }
-        Status::Running | Status::Completed => return None,
-    };
+    let (error, output) = error_and_output(job)?;
     let output = if error.starts_with("exited with code") { output } else { &[] };
     let tail = output.get(output.len().saturating_sub(TAIL_BYTES)..).unwrap_or_default();
     let tail = readable(tail, Colours::Dropped);
-    let line = lines(&tail).next_back().or_else(|| {
+    let line = lines(&tail).rfind(|line| step_in(line).is_none()).or_else(|| {
         // A Python traceback ends with its exception.
         if error.starts_with("Traceback") { lines(error).next_back() } else { lines(error).next() }
     });
     let line = line.unwrap_or("no error message");
     let start: String = line.chars().take(SUMMARY_CHARS_MAX).collect();
     Some(if start.len() < line.len() { format!("{start}\u{2026}") } else { start })
+}
+
+fn error_and_output(job: &Job) -> Option<(&str, &[u8])> {
+    match job.status {
+        Status::Failed | Status::Cancelled => {
+            let ending = job.ending.as_ref()?;
+            Some((ending.error.as_deref().unwrap_or_default(), ending.output()))
+        }
+        Status::Pending => {
+            let past = job.extra.as_ref()?.past.back().filter(|it| it.attempt < job.attempt)?;
+            match job.kept_output().map(|kept| &kept.bytes) {
+                Some(Kept::Here(output)) => Some((&*past.error, &**output)),
+                // Reading a large output from disk for every row would be too slow.
+                Some(Kept::Stored(_)) | None => Some((&*past.error, [].as_slice())),
+            }
+        }
+        Status::Running | Status::Completed => None,
+    }
+}
+
+/// Returns the last step that failed in a job's failed attempt. `raftq step` and the libraries name
+/// it in the log, because programs compare the stored error.
+pub(crate) fn failed_step(job: &Job) -> Option<String> {
+    let (_, output) = error_and_output(job).filter(|_| job.status != Status::Cancelled)?;
+    String::from_utf8_lossy(output).lines().rev().find_map(step_in).map(String::from)
+}
+
+/// Returns the name in a line such as `raftq: step "charge" failed`.
+fn step_in(line: &str) -> Option<&str> {
+    line.split_once("raftq: step \"")?.1.strip_suffix("\" failed")
 }
 
 fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {

@@ -40,6 +40,9 @@ fn render(frame: &Frame, job: &Job, id: &str, title: &str, link: &Markup) -> Mar
         section id=(id) .failure .neutral[job.status == Status::Cancelled] {
             div .title { h2 { (title) } span .dim { (frame.when(at)) } }
             (link)
+            @if let Some(step) = failure::failed_step(job) {
+                p .line { "Last failed step: " bdi .task { (step) } }
+            }
             p .summary { (summary) }
             @if !text.is_empty() && text.trim() != summary { pre tabindex="0" { (text) } }
         }
