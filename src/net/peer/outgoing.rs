@@ -19,6 +19,7 @@ use crate::net::inbox::PeerEvent;
 use crate::net::peer::target::Target;
 use crate::net::shared::Ctx;
 use crate::net::tls::CaVersion;
+use crate::raft::config::INFLIGHT_BYTES_MAX;
 use crate::raft::message::Message;
 use crate::transport::tls::tls_failure;
 use crate::types::NodeId;
@@ -30,7 +31,10 @@ use crate::wire::peer::PeerMessage;
 pub const QUEUE_MESSAGES_MAX: usize = 1024;
 
 /// Maximum queued bytes per peer. An empty queue always accepts one message.
-pub const QUEUE_BYTES_MAX: usize = 16 << 20;
+///
+/// Raft's last append may exceed its window, and heartbeats follow it. All of them must fit,
+/// because Raft resends the whole window after a dropped message.
+pub const QUEUE_BYTES_MAX: usize = INFLIGHT_BYTES_MAX + 2 * BODY_BYTES_MAX;
 
 /// Maximum size of a direct write. If the queue is empty, the Raft thread writes small messages
 /// itself, which is cheaper than waking the link's task. The task encodes and writes larger
@@ -418,10 +422,19 @@ mod tests {
         assert_eq!((0..2000).filter(|_| queue.send(append(1))).count(), QUEUE_MESSAGES_MAX);
         outbox.clear();
         assert_eq!(outbox.link.bytes.load(Ordering::Relaxed), 0, "every byte is given back");
-        assert_eq!((0..100).filter(|_| queue.send(append(4 << 20))).count(), 3);
+        assert_eq!((0..100).filter(|_| queue.send(append(QUEUE_BYTES_MAX / 4))).count(), 3);
         outbox.clear();
         assert!(queue.send(append(QUEUE_BYTES_MAX + 1)), "one always fits");
         assert!(!queue.send(append(1)));
+    }
+
+    #[test]
+    fn queue_holds_all_that_raft_may_have_in_flight() {
+        let (queue, outbox) = queue();
+        outbox.link.is_up.store(true, Ordering::Relaxed);
+        assert!((0..16).all(|_| queue.send(append(INFLIGHT_BYTES_MAX / 16))));
+        assert!(queue.send(append(BODY_BYTES_MAX)), "the append that exceeds the window");
+        assert!((0..1000).all(|_| queue.send(append(0))), "heartbeats");
     }
 
     /// Returns a non-blocking socket and its other end.
