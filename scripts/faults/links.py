@@ -95,7 +95,7 @@ def wrong_mtu_to_one_follower(binary: str) -> None:
         cluster.start_nodes()
         (follower, other), leader = cluster.followers(), cluster.leader()
         cluster.drop(leader, follower, above_bytes=1400)
-        submit_large(cluster)
+        submit_large(cluster, 3000)
         try:
             until("the status names the link", 10, lambda: cluster.finds("link_stalled", follower))
         finally:

@@ -53,10 +53,12 @@ impl Flow {
         self.recent_bytes * WINDOW_TICKS.saturating_sub(now - self.committed_at) / WINDOW_TICKS
     }
 
-    /// Returns whether a message to this peer may have to wait for entries.
+    /// Returns whether a message to this peer may have to wait for entries. One small entry is
+    /// enough if the link cannot carry it.
     pub(super) fn is_backed_up(&self, peer: &Peer) -> bool {
-        peer.inflight_bytes * BACKED_UP_PART >= self.window_bytes_min
-            && !is_planted(Bug::HeartbeatsQueue)
+        let is_large = peer.inflight_bytes * BACKED_UP_PART >= self.window_bytes_min;
+        let is_overdue = peer.inflight_bytes > 0 && peer.lag.ticks >= LAGGING_TICKS;
+        (is_large || is_overdue) && !is_planted(Bug::HeartbeatsQueue)
     }
 }
 

@@ -198,8 +198,8 @@ impl<W> Replica<W> {
         let count = elections.filter(|(_, at)| self.now.0 - at.0 < MEMORY_TICKS).count();
         (count >= ELECTIONS_MIN).then(|| {
             let cause = format!("There were {count} or more elections in the last minute.");
-            let remedy =
-                "Check whether the nodes are short of CPU time, or their links lose packets.";
+            let remedy = "Check whether the nodes are short of CPU time, or their links lose \
+                          packets or have a wrong MTU.";
             Finding::warning(kinds::FREQUENT_ELECTIONS, None, cause, remedy)
         })
     }
