@@ -73,6 +73,12 @@ def wrong_mtu(binary: str) -> None:
         time.sleep(5)
         require(cluster.leader() != leader, "the old leader has not won again")
         require(cluster.status()["term"] == term, "there is no further election")
+        successors = set()
+        for _ in range(6):
+            cluster.cli("cluster", "transfer")
+            successors.add(cluster.leader())
+            time.sleep(1.5)
+        require(leader not in successors, "no transfer returns to the old leader")
 
 
 def wrong_mtu_everywhere(binary: str) -> None:

@@ -120,6 +120,10 @@ impl<W> Replica<W> {
         (age_ms < MEMORY_TICKS * TICK_MS).then_some(Resignation { age_ms, ..resignation })
     }
 
+    pub(in crate::replica) fn has_resigned(&self, id: NodeId) -> bool {
+        self.resignation().is_some_and(|it| it.node == id)
+    }
+
     /// On a leader, returns how long entries have waited since the last commit, in any term.
     fn own_commit_wait_ms(&self) -> Option<u64> {
         let since = self.health.links.uncommitted.map_or(self.now, |(_, since)| since);

@@ -204,6 +204,7 @@ impl<W> Replica<W> {
         let is_better = |id| {
             id != self.raft.id()
                 && self.is_keeping_up(id)
+                && !self.has_resigned(id)
                 && self.has_ample_room(id)
                 && (is_full || self.condition_of(id).is_some_and(is_faster))
         };

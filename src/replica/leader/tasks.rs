@@ -240,10 +240,12 @@ impl<W> Replica<W> {
     }
 
     /// Picks the target of a leadership transfer. Prefers a follower that has applied most of the
-    /// log, because a new leader serves no requests until it has caught up.
+    /// log, because a new leader serves no requests until it has caught up. Avoids a node that has
+    /// just resigned, because its links are probably still broken.
     pub(in crate::replica) fn successor(&self) -> Option<NodeId> {
         let least = self.raft.commit_index().0.saturating_sub(SUCCESSOR_LAG_MAX);
-        self.raft.successor(|id| self.cluster.has_applied(id, Index(least)))
+        let is_ready = |id| self.cluster.has_applied(id, Index(least)) && !self.has_resigned(id);
+        self.raft.successor(is_ready)
     }
 
     /// Records each voter's directory id once the leader learns it. Some ids are unknown at
