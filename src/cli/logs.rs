@@ -4,6 +4,7 @@ pub use crate::compat::cli_logs::*;
 use clap::Args;
 use serde::Serialize;
 
+use crate::cli::support::added_args::Added;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::job_ids;
@@ -37,14 +38,20 @@ pub(crate) struct LogsOptions {
     #[command(flatten)]
     pub(crate) args: LogsArgs,
 
+    #[command(flatten)]
+    pub(crate) added: Added<LogsFlags>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct LogsFlags {
     /// Print the complete output of the last attempt, which its worker keeps in a file.
     #[arg(long)]
-    pub(crate) full: bool,
+    full: bool,
 }
 
 /// The released options of `logs`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args = Added::<LogsFlags>::args())]
 pub struct LogsArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
@@ -76,7 +83,7 @@ struct PartShape {
 /// Runs `logs` until the job finishes or stdout is closed. After the first response, an outage is
 /// an error only if `--timeout` is set.
 pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -> Outcome {
-    let (args, is_full) = (&options.args, options.full);
+    let (args, is_full) = (&options.args, options.added.full);
     let id = job_ids::to_see(&args.id, session)?;
     let reader = session.output(id, args.follow);
     let mut reader = if is_full { reader.full() } else { reader };

@@ -4,6 +4,7 @@ pub use crate::compat::cli_result::*;
 use clap::Args;
 
 use crate::cli::submit::print_result;
+use crate::cli::support::added_args::Added;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
@@ -38,9 +39,15 @@ pub(crate) struct ResultOptions {
     #[command(flatten)]
     pub(crate) args: ResultArgs,
 
+    #[command(flatten)]
+    pub(crate) added: Added<ResultFlags>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct ResultFlags {
     /// Print a result even if it was truncated, with a warning on stderr.
     #[arg(long)]
-    pub(crate) partial: bool,
+    partial: bool,
 }
 
 /// The released options of `result`.
@@ -50,7 +57,8 @@ pub(crate) struct ResultOptions {
         keeps 16 KiB of output, or up to 1 MiB with submit --keep-output. If the result was \
         truncated, nothing is printed and the exit code is 1, unless --partial is given.\n\n\
         Exit codes: 0 if the job completed, 8 if it failed or was cancelled, 6 if it has not \
-        finished (use raftq wait ID), 3 if it does not exist."
+        finished (use raftq wait ID), 3 if it does not exist.",
+    args = Added::<ResultFlags>::args()
 )]
 pub struct ResultArgs {
     /// The job's id, or its first or last digits.
@@ -72,7 +80,7 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
 pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
     let job = session.get(job_ids::to_see(&options.args.id, session)?)?;
     match job.status {
-        Status::Completed if job.is_stdout_cut() && !options.partial => {
+        Status::Completed if job.is_stdout_cut() && !options.added.partial => {
             let hint = format!(
                 "To print the part that was kept: {} result --partial {}",
                 session.program(),

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::cli::cluster::limits;
 use crate::cli::groups::{self, GroupsArgs};
+use crate::cli::support::added_args::Added;
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
@@ -146,12 +147,12 @@ pub(crate) struct RetainOptions {
     args: RetainArgs,
 
     #[command(flatten)]
-    purge: PurgeFlags,
+    purge: Added<PurgeFlags>,
 }
 
 impl From<RetainArgs> for RetainOptions {
     fn from(args: RetainArgs) -> Self {
-        Self { args, purge: PurgeFlags::default() }
+        Self { args, purge: Added::default() }
     }
 }
 
@@ -161,7 +162,8 @@ impl From<RetainArgs> for RetainOptions {
     after_help = "The cluster's limits (raftq cluster limits) always apply, so a rule can only \
         reduce what a queue keeps. A job is kept for at least 5 s, so that a waiting client can \
         still read its result. A new rule replaces the previous rule. The command says how many \
-        jobs the rule purges, and asks first on a terminal."
+        jobs the rule purges, and asks first on a terminal.",
+    args = Added::<PurgeFlags>::args()
 )]
 #[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
 pub struct RetainArgs {
@@ -228,7 +230,7 @@ pub(crate) fn execute(verb: &QueueCommand, session: &Session, out: &mut Out) -> 
         }
         QueueCommand::Limit(args) => change(&args.queue, args.limit, session, out),
         QueueCommand::Rate(args) => change(&args.queue, args.rate, session, out),
-        QueueCommand::Retain(options) => retain(&options.args, options.purge, session, out),
+        QueueCommand::Retain(options) => retain(&options.args, *options.purge, session, out),
         QueueCommand::Drain(args) => drain(args, session, out),
     }
 }

@@ -41,7 +41,15 @@ const DETOURS: [(&str, &[&str]); 3] = [
     ("Reason::Other", &[]),
     (".details()", &["wire/reply.rs", "sim/"]),
     // `config` lists the values of all flags, and clap's traits name the type.
-    ("&ArgMatches", &["cli/config/", "cli/submit/placement.rs", "cli/worker/commands.rs"]),
+    (
+        "&ArgMatches",
+        &[
+            "cli/config/",
+            "cli/submit/placement.rs",
+            "cli/support/added_args.rs",
+            "cli/worker/commands.rs",
+        ],
+    ),
 ];
 
 /// Clocks, threads, sockets, files, random sources, and maps with a random order.

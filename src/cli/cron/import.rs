@@ -16,6 +16,7 @@ use crate::cli::cron::matching::{CronLine, Similarity};
 use crate::cli::cron::options_comment;
 use crate::cli::cron::options_comment::{Settings, SpecifiedSettings};
 use crate::cli::cron::shell_command::name_from;
+use crate::cli::support::added_args::Added;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
@@ -60,14 +61,21 @@ pub(crate) struct ImportOptions {
     #[command(flatten)]
     pub(crate) args: FileArgs,
 
+    #[command(flatten)]
+    pub(crate) added: Added<ImportFlags>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct ImportFlags {
     /// Run this command when a cron fails or stalls, unless its `# options:` name another.
-    #[arg(long, value_name = "SHELL_COMMAND", value_parser = failure_command)]
-    pub(crate) on_failure: Option<String>,
+    #[arg(id = "on-failure", long = "on-failure")]
+    #[arg(value_name = "SHELL_COMMAND", value_parser = failure_command)]
+    on_failure: Option<String>,
 }
 
 /// The released options of `cron import` and `cron apply`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = HELP)]
+#[command(after_help = HELP, args = Added::<ImportFlags>::args())]
 pub struct FileArgs {
     /// The crontab file, or - for stdin.
     #[arg(value_name = "FILE|-")]
@@ -129,7 +137,7 @@ pub(crate) struct ApplyOptions {
 
 /// Runs `cron import`, which never changes or removes a cron.
 pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) -> Outcome {
-    let (args, on_failure) = (&options.args, options.on_failure.as_deref());
+    let (args, on_failure) = (&options.args, options.added.on_failure.as_deref());
     let plan = Plan::new(&read(&args.file)?, args, on_failure, Scope::Nothing, session)?;
     plan.carry_out(session, out)?;
     if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
@@ -154,7 +162,7 @@ pub(super) fn import(options: &ImportOptions, session: &Session, out: &mut Out) 
 }
 
 pub(super) fn apply(args: &ApplyOptions, session: &Session, out: &mut Out) -> Outcome {
-    let (file, on_failure) = (&args.read.args, args.read.on_failure.as_deref());
+    let (file, on_failure) = (&args.read.args, args.read.added.on_failure.as_deref());
     let text = read(&file.file)?;
     let scope = if args.all { Scope::All } else { Scope::Own };
     let mut plan = Plan::new(&text, file, on_failure, scope, session)?;

@@ -16,6 +16,7 @@ use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::cli::support::added_args::Added;
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -52,26 +53,32 @@ pub(crate) struct WorkerOptions {
     pub(super) args: WorkerArgs,
 
     #[command(flatten)]
-    commands: CommandOptions,
+    commands: Added<CommandOptions>,
 
     #[command(flatten)]
-    equipment: EquipmentArgs,
+    equipment: Added<EquipmentArgs>,
 
+    #[command(flatten)]
+    added: Added<AddedVerbs>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+struct AddedVerbs {
     #[command(subcommand)]
-    added_verb: Option<AddedVerb>,
+    verb: Option<AddedVerb>,
 }
 
 impl From<WorkerArgs> for WorkerOptions {
     fn from(args: WorkerArgs) -> Self {
-        let (commands, equipment) = (CommandOptions::default(), EquipmentArgs::default());
-        Self { args, commands, equipment, added_verb: None }
+        let (commands, equipment) = (Added::default(), Added::default());
+        Self { args, commands, equipment, added: Added::default() }
     }
 }
 
 impl WorkerOptions {
     /// Returns whether these options run a worker, instead of managing one.
     pub(super) fn runs_worker(&self) -> bool {
-        self.args.verb.is_none() && self.added_verb.is_none()
+        self.args.verb.is_none() && self.added.verb.is_none()
     }
 }
 
@@ -86,6 +93,9 @@ enum AddedVerb {
 #[derive(Clone, Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
+    args = Added::<CommandOptions>::args(),
+    args = Added::<EquipmentArgs>::args(),
+    subcommands = Added::<AddedVerbs>::subcommands(),
     after_help = "Examples:\n  \
         raftq worker --commands --slots 8 --data /var/lib/builder\n  \
         raftq worker --queue mail --slots 8 --exec ./send-mail\n  \
@@ -221,7 +231,7 @@ impl WorkerArgs {
 
 pub(crate) fn execute(options: &WorkerOptions, session: &Session, out: &mut Out) -> Outcome {
     match &options.args.verb {
-        None => match &options.added_verb {
+        None => match &options.added.verb {
             Some(AddedVerb::Forget(args)) => forget::run(&args.worker, session, out),
             None => work(options, session),
         },

@@ -1,7 +1,7 @@
 //! The released types of the command line, and the functions that run them.
 //!
-//! These types are frozen. They lack the flags and subcommands that were added to exhaustive
-//! structs and enums, which the private types in `cli` have.
+//! These types are frozen. They lack fields for the flags and subcommands that were added to
+//! exhaustive structs and enums, which the private types in `cli` have.
 
 pub(crate) mod subcommands;
 

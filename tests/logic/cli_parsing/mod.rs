@@ -1,5 +1,6 @@
 //! Parsing and error messages of the command line: values, batch lines, JSON and help.
 
+mod embedded;
 mod files;
 
 use std::cell::RefCell;
