@@ -153,7 +153,7 @@ pub struct CancelArgs {
 
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
-    let record = args.reads.record(id, session)?;
+    let record = args.reads.record(id, session.json(), session)?;
     if session.json() {
         out.json(&JobShape::of_record(&record))?;
     } else {

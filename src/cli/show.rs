@@ -54,7 +54,7 @@ pub struct ShowArgs {
 
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
-    show_record(&args.reads.record(id, session)?, args.reads.when(), session, out)
+    show_record(&args.reads.record(id, true, session)?, args.reads.when(), session, out)
 }
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).

@@ -14,7 +14,7 @@ impl Request {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other requests have one form")]
     fn into_released(self) -> Self {
         match self {
-            Self::GetJobRecord { id } => Self::GetJob { id },
+            Self::GetJobRecord { id, .. } => Self::GetJob { id },
             Self::ReadAt { consistency, read } => {
                 Self::ReadAt { consistency, read: Box::new(read.into_released()) }
             }

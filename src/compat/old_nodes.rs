@@ -17,7 +17,12 @@ use crate::wire::reads::Consistency;
 impl ReadArgs {
     /// Requests the other parts of a job's record. If a part cannot be read, this method says so on
     /// stderr and omits it, because the job is still worth showing.
-    pub(crate) fn record_from_old_node(self, job: JobView, session: &Session) -> JobRecord {
+    pub(crate) fn record_from_old_node(
+        self,
+        job: JobView,
+        checkpoints: bool,
+        session: &Session,
+    ) -> JobRecord {
         let (id, mut record) = (job.id, JobRecord::bare(job));
         if record.job.fence.is_none() || !session.async_client().has_seen_level(Level::RESILIENCE) {
             return record;
@@ -37,7 +42,7 @@ impl ReadArgs {
             record.usage = Some(*usage);
         }
         let all = Request::ReadCheckpoints { id, fence: None, name: None };
-        if let Some(Reply::Checkpoints(listing)) = read("steps", all) {
+        if checkpoints && let Some(Reply::Checkpoints(listing)) = read("steps", all) {
             record.checkpoints = listing.checkpoints;
         }
         record
@@ -64,5 +69,10 @@ fn or_warn<T>(part: &str, result: Result<Option<T>, Failure>) -> Option<T> {
 /// Prints a job that was read without its record. `when` is "now" or "then" (see
 /// [`ReadArgs::when`]).
 pub fn show(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outcome {
-    show_record(&ReadArgs::default().record_from_old_node(job.clone(), session), when, session, out)
+    show_record(
+        &ReadArgs::default().record_from_old_node(job.clone(), true, session),
+        when,
+        session,
+        out,
+    )
 }

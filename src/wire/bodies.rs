@@ -118,8 +118,12 @@ impl Request {
             Self::NoteAttempt(note) => named::append(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
             Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
-            &Self::GetJob { id } => named::append(&GetBody { id, record: false }, out),
-            &Self::GetJobRecord { id } => named::append(&GetBody { id, record: true }, out),
+            &Self::GetJob { id } => {
+                named::append(&GetBody { id, record: false, checkpoints: false }, out)
+            }
+            &Self::GetJobRecord { id, checkpoints } => {
+                named::append(&GetBody { id, record: true, checkpoints }, out)
+            }
             Self::ListJobs(filter) => named::append(filter, out),
             Self::ListQueues(filter) => named::append(filter, out),
             Self::ReportProgress(report) => {
@@ -255,11 +259,13 @@ struct GetBody {
     id: JobId,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     record: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    checkpoints: bool,
 }
 
 fn get_job(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let GetBody { id, record } = named::decode(name, body)?;
-    Ok(if record { Request::GetJobRecord { id } } else { Request::GetJob { id } })
+    let GetBody { id, record, checkpoints } = named::decode(name, body)?;
+    Ok(if record { Request::GetJobRecord { id, checkpoints } } else { Request::GetJob { id } })
 }
 
 fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {

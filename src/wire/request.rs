@@ -183,9 +183,9 @@ requests! {
         ReleaseJobs(Release),
         /// Reads one job: `Reply::Job`. Linearizable on any node.
         GetJob { id: JobId },
-        /// Like [`Request::GetJob`], with the job's lease, usage and checkpoints:
+        /// Like [`Request::GetJob`], with the job's lease, usage and optionally checkpoints:
         /// `Reply::JobRecord`. An older node responds with `Reply::Job`.
-        GetJobRecord { id: JobId },
+        GetJobRecord { id: JobId, checkpoints: bool },
         /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
         ListJobs(Box<Filter>),
         /// Like [`Request::GetClusterStatus`], with the findings: `Reply::Health`. An older node
@@ -834,7 +834,7 @@ impl Request {
                 jobs.iter().map(|job| job.id).collect()
             }
             Self::GetJob { id }
-            | Self::GetJobRecord { id }
+            | Self::GetJobRecord { id, .. }
             | Self::WhyJob { id }
             | Self::GetUsage { id }
             | Self::GetWorkflow { id }

@@ -231,7 +231,7 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
         DeadVerb::List(args) => list(args, session, out),
         DeadVerb::Show(args) => {
             let record =
-                ReadArgs::default().record(job_ids::to_see(&args.id, session)?, session)?;
+                ReadArgs::default().record(job_ids::to_see(&args.id, session)?, true, session)?;
             let job = &record.job;
             if job.status != Status::Failed {
                 let failure = not_dead(job, session);

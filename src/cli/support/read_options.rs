@@ -102,16 +102,17 @@ impl ReadArgs {
         if let Reply::Job(job) = reply { Ok(*job) } else { Err(unexpected_reply(&reply)) }
     }
 
-    /// Fetches a job with its lease, usage and checkpoints.
+    /// Fetches a job with its lease and usage, and with its `checkpoints` if they will be shown.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other response has a job")]
     pub(in crate::cli) fn record(
         &self,
         id: JobId,
+        checkpoints: bool,
         session: &Session,
     ) -> Result<JobRecord, Failure> {
-        match self.ask(Request::GetJobRecord { id }, session)? {
+        match self.ask(Request::GetJobRecord { id, checkpoints }, session)? {
             Reply::JobRecord(record) => Ok(*record),
-            Reply::Job(job) => Ok(self.record_from_old_node(*job, session)),
+            Reply::Job(job) => Ok(self.record_from_old_node(*job, checkpoints, session)),
             other => Err(unexpected_reply(&other)),
         }
     }

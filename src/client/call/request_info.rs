@@ -26,8 +26,10 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
         _ if request.call().reply != reply.kind() => false,
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => is_of(job, submitted),
-        (Request::GetJob { id } | Request::GetJobRecord { id }, Reply::Job(job)) => *id == job.id,
-        (Request::GetJobRecord { id }, Reply::JobRecord(record)) => *id == record.job.id,
+        (Request::GetJob { id } | Request::GetJobRecord { id, .. }, Reply::Job(job)) => {
+            *id == job.id
+        }
+        (Request::GetJobRecord { id, .. }, Reply::JobRecord(record)) => *id == record.job.id,
         (Request::GetJob { .. }, Reply::JobRecord(_)) => false,
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
         (Request::WhyJob { id }, Reply::ExplainedInDetail(it)) => *id == it.id,

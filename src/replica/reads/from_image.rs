@@ -93,8 +93,11 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             Some(view) => Reply::Job(Box::new(view)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
-        Request::GetJobRecord { id } => match job_record(machine, *id) {
-            Ok(record) => Reply::JobRecord(Box::new(record)),
+        Request::GetJobRecord { id, checkpoints } => match job_record(machine, *id) {
+            Ok(record) if *checkpoints => Reply::JobRecord(Box::new(record)),
+            Ok(record) => {
+                Reply::JobRecord(Box::new(JobRecord { checkpoints: Vec::new(), ..record }))
+            }
             Err(refusal) => Reply::Refused(refusal),
         },
         Request::Reserve { worker, incarnation, after, max, .. } => {

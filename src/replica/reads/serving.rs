@@ -151,7 +151,7 @@ impl<W> Replica<W> {
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other request reaches here")]
         match request.plain() {
-            read @ (Request::GetJob { id } | Request::GetJobRecord { id }) => {
+            read @ (Request::GetJob { id } | Request::GetJobRecord { id, .. }) => {
                 let wants_record = matches!(read, Request::GetJobRecord { .. });
                 let is_short = |job: &Arc<Job>| {
                     job.body.len() <= INLINE_BODY_BYTES_MAX

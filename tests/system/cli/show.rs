@@ -123,3 +123,24 @@ fn older_node_is_asked_for_each_part() {
     let warning = stderr(&output);
     assert!(warning.contains("cannot show the job's usage") && warning.contains("out of order"));
 }
+
+#[test]
+fn plain_get_downloads_no_checkpoints() {
+    let cluster = Cluster::start("get without steps", 1, &[]);
+    let id = start(&cluster, "1m");
+    finish(&cluster, &id);
+    let client = Client::from(raftq::Client::builder().seeds([cluster.addr(1)]).build().unwrap());
+    let bytes = |checkpoints| {
+        let read = Request::GetJobRecord { id: id.parse().unwrap(), checkpoints };
+        let reply = client.call(read, CallOptions::timeout(Duration::from_secs(30))).unwrap();
+        reply.to_frame(0).body.len()
+    };
+    assert!(bytes(false) < bytes(true));
+
+    let node = old_node(&cluster, |_| false);
+    assert!(node.raftq(&["get", &id]).status.success());
+    assert_eq!(
+        node.asked().iter().map(Request::name).collect::<Vec<_>>(),
+        ["GET_JOB", "GET_USAGE"]
+    );
+}
