@@ -197,10 +197,12 @@ class Checker:
         ends, last = attempt.all("end"), attempt.events[-1]
         if attempt.find("hang") or (attempt.exit and ends and attempt.exit is not last):
             self.exercise(1)
-        if attempt.exit is None or len(ends) < len(attempt.all("begin")):
+        # A deploy leaves a Node.js handler suspended at its next step, so it has no `exit`.
+        is_suspended = attempt.start.get("may_suspend") and self.is_deployed(attempt)
+        if not (attempt.exit or is_suspended) or len(ends) < len(attempt.all("begin")):
             fault = f"{attempt} was killed before it had ended"
         elif later and later[0].start["position"] < max(
-            each["position"] for each in [attempt.exit, *ends]
+            each["position"] for each in [attempt.exit or last, *ends]
         ):
             fault = f"{attempt} was still running when the next one started"
         else:

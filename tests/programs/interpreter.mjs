@@ -88,7 +88,7 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
     for (const op of ops) await actions[op.op](op);
   }
 
-  note('start', { inherited: owner.getStore() });
+  note('start', { inherited: owner.getStore(), may_suspend: true });
   try {
     await run(ops);
   } finally {

@@ -280,7 +280,9 @@ async function withSteps<T>(life: Lifetime, host: Host, action: () => Promise<T>
     ending = 'returned';
     return result;
   } finally {
-    const reason = life.scope && (await life.scope.settle(ending));
+    const { scope } = life;
+    // The hooks must not see an outcome that is discarded.
+    const reason = scope && (await scope.unlessRequeued(() => scope.settle(ending)));
     if (reason) {
       life.hasAbandonedStep = true;
       host.log(`[raftq: ${reason.message}]\n`);
@@ -417,7 +419,7 @@ async function callHandler(task: Served, job: Assignment, context: RunningJob, h
   }
 }
 
-/** Runs the attempt. Never rejects. */
+/** Runs the attempt. Never rejects, and stays pending after `host.requeue()`. */
 export async function runAttempt(app: Registry, job: Assignment, host: Host): Promise<Outcome> {
   let task: Served | undefined;
   const life: Lifetime = { isOver: false };

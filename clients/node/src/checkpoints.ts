@@ -94,14 +94,22 @@ export class Checkpoints {
     this.#owner = owner;
   }
 
-  async step(name: string, work: unknown): Promise<unknown> {
+  step(name: string, work: unknown): Promise<unknown> {
+    return this.#scope.unlessRequeued(() => this.#step(name, work));
+  }
+
+  cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
+    return this.#scope.unlessRequeued(() => this.#cursor(name, initial));
+  }
+
+  async #step(name: string, work: unknown): Promise<unknown> {
     const run = orFinal(() => handlerFunction(work, 'job.step: `work`'));
     this.#scope.checkOpen();
     const value = await this.#scope.track(() => this.#stepValue(name, run));
     return decode(label('step', name), value ?? (await this.#scope.interrupt()));
   }
 
-  async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
+  async #cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
     const earlier = await this.#claim('cursor', name);
     await scope.beforeItem(name);
@@ -110,7 +118,7 @@ export class Checkpoints {
     let previous: Promise<unknown> = Promise.resolve();
     const cursor = {
       value: decode(what, last ?? encode(what, initial)),
-      save: async (given: unknown) => {
+      save: (given: unknown) => scope.unlessRequeued(async () => {
         const value = encode(what, given);
         scope.checkSavable();
         // The cluster rejects a save that a later one has overtaken.
@@ -122,7 +130,7 @@ export class Checkpoints {
         previous = saving.catch(() => undefined);
         await scope.track(() => saving.then(() => scope.checkMayContinue()));
         await scope.beforeItem(name);
-      },
+      }),
     };
     return cursor;
   }

@@ -11,10 +11,12 @@ export interface StepHost {
   signal: AbortSignal;
   /** Delivers a pending abort without waiting for the event loop. */
   poll(): void;
-  /** Aborts `signal`. After `shutdown`, the job is requeued. Otherwise its outcome stands. */
+  /** Aborts `signal`. The handler's outcome stands. */
   abort(reason: Aborted): void;
   /** Returns whether the attempt should end before its next step, because the worker stops. */
   isStopping?(): boolean;
+  /** Requeues the job without waiting for its handler. */
+  requeue?(): void;
 }
 
 /** How a handler has ended. */
@@ -34,6 +36,9 @@ export const nextTurn = timers.setImmediate;
 const frames = new AsyncLocalStorage<Frame>();
 
 const ended = () => new Error('the attempt has ended: await every step and save');
+
+/** Each call creates a promise, so that the code that awaits it can be collected. */
+const forever = () => new Promise<never>(() => undefined);
 
 /** Calls `note` whenever code reads the signal's state or subscribes to it. */
 function observe(signal: AbortSignal, note: () => void): void {
@@ -78,6 +83,7 @@ export class StepScope {
   /** Set while the attempt waits for the steps that its handler has left behind. */
   #ending: Ending | undefined;
   #isOver = false;
+  #isRequeued = false;
   #killTimer: NodeJS.Timeout | undefined;
 
   constructor(host: StepHost, killAfterMs: number) {
@@ -122,6 +128,18 @@ export class StepScope {
     if (this.#frame().mayKnowAbort || this.signal.aborted) this.checkRunning();
   }
 
+  /**
+   * Settles like `action`, unless the job is requeued first. A rejection would then run the error
+   * handling of a job that has not failed, and continues on another worker.
+   */
+  async unlessRequeued<T>(action: () => Promise<T>): Promise<T> {
+    try {
+      return await action();
+    } finally {
+      if (this.#isRequeued) await forever();
+    }
+  }
+
   /** Makes the attempt wait for `action`. The returned promise's rejection stays unhandled. */
   async track<T>(action: () => Promise<T>): Promise<T> {
     this.#active++;
@@ -163,7 +181,7 @@ export class StepScope {
     await this.interrupt();
   }
 
-  /** Lets the parallel steps finish, and then ends the attempt so that its job is requeued. */
+  /** Lets the parallel steps finish, and then requeues the job. Rejects only after an abort. */
   async interrupt(): Promise<never> {
     this.#interrupts++;
     // A loop may be over, so it has only a limited time to reach a save.
@@ -171,10 +189,14 @@ export class StepScope {
     while (!this.#isIdle() && !this.#isAborted) await this.#changed();
     this.#interrupts--;
     this.#wake();
+    if (this.#isAborted) throw this.#host.signal.reason;
     // A failure stands, but the job must not complete without this step.
-    if (this.#ending === 'threw' || this.#isOver) throw ended();
-    this.#host.abort(new Aborted('shutdown', 'the worker is shutting down'));
-    throw this.#host.signal.reason;
+    if (this.#ending !== 'threw' && !this.#isOver) {
+      this.#isRequeued = true;
+      this.end();
+      this.#host.requeue?.();
+    }
+    return forever();
   }
 
   /**

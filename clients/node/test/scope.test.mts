@@ -273,21 +273,58 @@ test('a job with an interruption limit keeps running its steps in the grace', as
   assert.equal((await app.job(id).info()).status, 'completed');
 });
 
-test('a deploy runs cleanup, is told apart from a failure, and starts no step', async (t) => {
-  const events: unknown[] = [];
-  await throughDeploy(t, { queue: 'refund' }, '1m', async (job, deploy) => {
-    await job.step('charge', deploy);
-    try {
-      await job.step('ship', () => events.push('ship'));
-    } catch (error) {
-      events.push(job.signal.aborted && error instanceof Aborted && error.why);
-      await job.step('refund', () => events.push('refund'));
-    } finally {
-      await sleep(50);
-      events.push('cleanup');
-    }
+test('a deploy reaches no catch block, in any branch', async (t) => {
+  const events: string[] = [];
+  const late = latch();
+  await throughDeploy(t, { queue: 'refund', killAfter: 50 }, '1m', async (job, deploy) => {
+    const isFirst = events.length === 0;
+    const cursor = await job.cursor('rows', 0);
+    const branches = {
+      ship: () => job.step('charge', deploy).then(() => job.step('ship', () => null)),
+      step: () => late.opened.then(() => job.step('late', () => null)),
+      open: () => late.opened.then(() => job.cursor('other', 0)),
+      save: () => late.opened.then(() => cursor.save(1)),
+      wait: () => late.opened.then(job.throwIfAborted),
+    };
+    events.push('start');
+    if (!isFirst) late.open();
+    await Promise.all(Object.entries(branches).map(async ([name, branch]) => {
+      try {
+        await branch();
+        if (isFirst) events.push(`old ${name}`);
+      } catch {
+        events.push(`refund ${name}`);
+      }
+    }));
   });
-  assert.deepEqual(events, ['shutdown', 'cleanup', 'ship', 'cleanup']);
+  assert.deepEqual(events, ['start', 'start', 'old wait']);
+});
+
+test("a requeued attempt's signal aborts when the grace ends", async (t) => {
+  const signals: AbortSignal[] = [];
+  await throughDeploy(t, { queue: 'signal' }, '1s', async (job, deploy) => {
+    signals.push(job.signal);
+    await job.step('a', deploy);
+    await job.step('b', () => null);
+  });
+  await until('the abort', () => signals[0]?.aborted === true);
+  assert.ok(signals[0]?.reason instanceof Aborted);
+});
+
+test('a requeued handler keeps no memory', async (t) => {
+  setFlagsFromString('--expose-gc');
+  const collect = runInNewContext('gc') as () => void;
+  const kept: WeakRef<object>[] = [];
+  await throughDeploy(t, { queue: 'memory' }, '1m', async (job, deploy) => {
+    const data = { rows: [1] };
+    kept.push(new WeakRef(data));
+    await job.step('a', deploy);
+    await job.step('b', () => data.rows);
+  });
+  await until('the collection', () => {
+    collect();
+    return kept.length === 2 && kept.every((it) => it.deref() === undefined);
+  });
 });
 
 test('a worker starts no job after a signal that arrived during a blocking handler', async () => {

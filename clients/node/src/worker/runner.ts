@@ -9,8 +9,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { MessageChannel, Worker, receiveMessageOnPort } from 'node:worker_threads';
 
 import {
-  type Assignment, DECLINED_MS, type Input, type Outcome, type Uncaught, failedAttempt, label,
-  runAttempt, whyDeclined,
+  type Assignment, DECLINED_MS, type Host, type Input, type Outcome, type Uncaught, failedAttempt,
+  label, runAttempt, whyDeclined,
 } from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError } from '../errors.js';
@@ -72,6 +72,8 @@ class Runner {
   /** Handlers call `#poll`, and their context must not reach the code of other attempts. */
   readonly #context = new AsyncResource('raftq.worker');
   #isStopping = false;
+  /** When the grace period ends, on the clock of `performance.now()`. */
+  #graceEndMs = Infinity;
   /** The process exits after an error that any running job may have caused. */
   #hasSuspects = false;
   #isPulseScheduled = false;
@@ -90,6 +92,7 @@ class Runner {
 
   stop(graceMs: number, hasSuspects = false): void {
     this.#isStopping = true;
+    this.#graceEndMs = Math.min(this.#graceEndMs, performance.now() + graceMs);
     this.#hasSuspects ||= hasSuspects;
     this.send({ type: 'stop', graceMs, hasSuspects });
   }
@@ -191,15 +194,15 @@ class Runner {
     this.#noteOtherApp(job);
     this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
-    const outcome = await runAttempt(this.#app, job, {
+    let finish: (outcome: Outcome) => void;
+    const host: Host = {
       signal,
       poll: () => this.#poll(),
       abort: (reason) => {
-        const { why, message } = reason;
-        if (why === 'shutdown') this.send({ type: 'interrupted', key, message });
-        else this.#app.monitor.warn(`${label(job)}: ${message}`);
+        this.#app.monitor.warn(`${label(job)}: ${reason.message}`);
         abort.abort(reason);
       },
+      requeue: () => finish(this.#requeue(key, abort)),
       // A requeue could fail a limited job, and would let a suspect crash workers for free.
       isStopping: () =>
         this.#isStopping && !this.#hasSuspects && !job.at_most_once && !job.has_interruption_limit,
@@ -211,9 +214,23 @@ class Runner {
       revised: (budget) => this.send({ type: 'revised', key, budget }),
       declined: (reason) => this.#noteDeclined(job, reason),
       uncaught: (error) => this.#uncaught(key, job, outbox, error),
+    };
+    const outcome = await new Promise<Outcome>((resolve) => {
+      finish = resolve;
+      void runAttempt(this.#app, job, host).then(resolve);
     });
     outbox.flush();
     return outcome;
+  }
+
+  /** Ends an attempt between steps. Its signal aborts only after the grace, as in any shutdown. */
+  #requeue(key: string, abort: AbortController): Outcome {
+    const message = 'the worker is shutting down';
+    this.#aborts.delete(key);
+    this.send({ type: 'interrupted', key, message });
+    const leftMs = Math.max(this.#graceEndMs - performance.now(), 0);
+    setTimeout(() => abort.abort(new Aborted('shutdown', message)), leftMs).unref();
+    return { error: message };
   }
 
   #uncaught(key: string, job: Assignment, outbox: Outbox, uncaught: Uncaught): boolean {
