@@ -36,6 +36,13 @@ impl Assignment {
     pub fn details(&self) -> &JobDetails {
         &self.setup.as_deref().unwrap_or(Setup::NONE).job
     }
+
+    /// Marks the job, so that a stopping worker gives it the whole grace period.
+    pub(crate) fn with_interruption_limit(self) -> Self {
+        let mut attempt = Attempt::from(self);
+        attempt.details.has_interruption_limit = true;
+        attempt.into()
+    }
 }
 
 impl From<Attempt> for Assignment {
@@ -79,5 +86,35 @@ impl Serialize for Assignment {
 impl<'de> Deserialize<'de> for Assignment {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Attempt::from(AttemptBody::deserialize(deserializer)?).into())
+    }
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use super::*;
+    use crate::types::Millis;
+    use crate::wire::message::Reply;
+
+    #[test]
+    fn an_older_nodes_jobs_count_as_limited() {
+        let job = Assignment {
+            id: JobId::new(Millis(1), 0),
+            queue: QueueName::new("mail").unwrap(),
+            attempt: 1,
+            fence: Fence(1),
+            timeout_ms: None,
+            setup: None,
+            clean: false,
+            body: Body::Payload("hello".into()),
+        };
+        let limited = job.clone().with_interruption_limit();
+        assert!(job.details().may_end_between_steps());
+        assert!(!limited.details().may_end_between_steps());
+
+        let (plain, marked) = (Reply::Reserved(vec![job]), Reply::Reserved(vec![limited]));
+        assert_eq!(Reply::decode_from_node(&plain.to_frame(1)).unwrap(), marked);
+        for reply in [plain, marked] {
+            assert_eq!(Reply::decode_from_node(&reply.to_node_frame(1)).unwrap(), reply);
+        }
     }
 }

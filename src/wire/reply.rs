@@ -241,6 +241,45 @@ impl Reply {
         codec.encode(self.to_frame(corr), out)
     }
 
+    /// Like [`Reply::to_frame`], as a node sends it: `RESERVED` also has the key `marks_limits`.
+    #[cfg(feature = "server")]
+    pub(crate) fn to_node_frame(&self, corr: u32) -> Frame {
+        let Self::Reserved(jobs) = self else { return self.to_frame(corr) };
+        if !self.fits() {
+            return self.clone().fitting().to_node_frame(corr);
+        }
+        Frame::new(kind::RESERVED, corr, named::encode(&ReservedOut { jobs, marks_limits: true }))
+    }
+
+    /// Like [`Reply::encode`], for the frame of [`Reply::to_node_frame`].
+    #[cfg(feature = "server")]
+    pub(crate) fn encode_as_node(
+        &self,
+        corr: u32,
+        codec: &mut FrameCodec,
+        out: &mut BytesMut,
+    ) -> Result<(), FrameError> {
+        if matches!(self, Self::Reserved(_)) {
+            return codec.encode(self.to_node_frame(corr), out);
+        }
+        self.encode(corr, codec, out)
+    }
+
+    /// Like [`Reply::decode`], but assumes that every assignment from an older node has an
+    /// interruption limit, because such a node does not mark the jobs that have one.
+    pub(crate) fn decode_from_node(frame: &Frame) -> Result<Self, WireError> {
+        if frame.kind != kind::RESERVED {
+            return Self::decode(frame);
+        }
+        let name = kind_name(frame, kind::is_reply, "a reply")?;
+        check_header(frame)?;
+        let Assignments { jobs, marks_limits } = named::decode(name, &frame.body)?;
+        if marks_limits {
+            return Ok(Self::Reserved(jobs));
+        }
+        Ok(Self::Reserved(jobs.into_iter().map(Assignment::with_interruption_limit).collect()))
+    }
+
     /// Decodes a response with all of its keys.
     pub(crate) fn decode(frame: &Frame) -> Result<Self, WireError> {
         let name = kind_name(frame, kind::is_reply, "a reply")?;
@@ -284,7 +323,7 @@ impl Reply {
                 named::decode(name, body).map(|CountBody { count }| Self::Released { count })
             }
             kind::RESERVED => {
-                named::decode(name, body).map(|Assignments { jobs }| Self::Reserved(jobs))
+                named::decode(name, body).map(|Assignments { jobs, .. }| Self::Reserved(jobs))
             }
             kind::JOB => read_job(name, body),
             kind::JOBS => named::decode(name, body)
@@ -736,6 +775,15 @@ struct CountBody {
 struct Assignments {
     #[serde(deserialize_with = "list")]
     jobs: Vec<Assignment>,
+    #[serde(default)]
+    marks_limits: bool,
+}
+
+#[cfg(feature = "server")]
+#[derive(Serialize)]
+struct ReservedOut<'a> {
+    jobs: &'a [Assignment],
+    marks_limits: bool,
 }
 
 #[derive(Serialize)]

@@ -107,6 +107,7 @@ export interface Assignment extends RetryBudget {
   kill_after_ms?: number;
   lease_ms?: number | null;
   at_most_once?: boolean;
+  /** An older node omits this key, so any of its jobs may have a limit. */
   has_interruption_limit?: boolean;
   keep_output?: number;
   slot_ms?: number;

@@ -1,4 +1,4 @@
-// Workflow actions through a relay that responds like a node of release 0.2.0.
+// Workflow actions and deploys through a relay that responds like a node of an earlier release.
 
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
@@ -6,7 +6,7 @@ import { after, test } from 'node:test';
 import { App } from 'raftq';
 
 import { startRelay } from './relay.mjs';
-import { Cluster, quiet, stopAll } from './support.mjs';
+import { Cluster, latch, quiet, stopAll, work } from './support.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
@@ -24,4 +24,20 @@ test('without workflows, the actions reach the earlier jobs of a flow', async (t
   assert.deepEqual([await job.retryWorkflow(), await job.cancelWorkflow()], [0, 4]);
   assert.deepEqual([await job.cancelWorkflow(), await job.retryWorkflow()], [0, 4]);
   assert.equal((await app.queue('tasks').counts()).pending, 4);
+});
+
+test('a job gets the whole grace if its node does not mark interruption limits', async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  relay.reshape = (body) => body.replaceAll('"has_interruption_limit"', '"unknown"');
+  const app = new App({ addrs: relay.address, logger: quiet });
+  const task = app.task('unmarked', { queue: 'unmarked', lease: '5m' }, async (_: void, job) => {
+    await job.step('a', () => void stop());
+    await job.step('b', () => null);
+  });
+  const job = await task.submit();
+  const stopped = latch();
+  app.onStop(stopped.open);
+  const stop = work(t, app, { grace: '1m' });
+  await stopped.opened;
+  assert.equal((await job.info()).status, 'completed');
 });

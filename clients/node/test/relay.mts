@@ -29,6 +29,8 @@ export interface Relay {
   response?: (call: Call) => [number, string] | undefined;
   /** Returns the body to forward instead. */
   rewrite?: (call: Call) => string;
+  /** Returns the response's body to deliver instead. */
+  reshape?: (body: string) => string;
   /** Returns whether to forward the request, but drop its response. */
   isUnanswered?: (call: Call) => boolean;
   /** Returns whether the response takes 4 s to transfer. */
@@ -60,6 +62,7 @@ export async function startRelay(t: TestContext, node: string): Promise<Relay> {
       return;
     }
     const sent = relay.rewrite?.(call) ?? body;
+    const { reshape } = relay;
     const isUnanswered = relay.isUnanswered?.(call);
     const headers = { ...request.headers, 'host': node, 'content-length': Buffer.byteLength(sent) };
     forward(`http://${node}${url}`, { method, headers }, (answer) => {
@@ -67,6 +70,7 @@ export async function startRelay(t: TestContext, node: string): Promise<Relay> {
       if (isUnanswered) return;
       response.writeHead(answer.statusCode ?? 502);
       if (relay.isSlow?.(call)) void text(answer).then((it) => trickle(response, it));
+      else if (reshape) text(answer).then((it) => response.end(reshape(it)), () => response.end());
       else answer.pipe(response);
     }).on('error', () => response.destroy()).end(sent);
   }, () => undefined));

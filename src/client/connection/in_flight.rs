@@ -385,7 +385,7 @@ impl Shared {
     }
 
     pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, Lost> {
-        Reply::decode(frame).map_err(|error| self.invalid_response(error))
+        Reply::decode_from_node(frame).map_err(|error| self.invalid_response(error))
     }
 
     fn invalid_response(&self, why: impl Display) -> Lost {

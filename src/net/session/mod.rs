@@ -473,7 +473,7 @@ impl Session {
         if self.is_old_client && old_clients::is_unreadable(reply) {
             return self.out.push(old_clients::shortened(reply).to_frame(corr));
         }
-        self.out.push(reply.to_frame(corr));
+        self.out.push(reply.to_node_frame(corr));
     }
 
     fn refuse(&mut self, corr: u32, refusal: Refusal) {

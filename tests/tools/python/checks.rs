@@ -23,6 +23,7 @@ pub(crate) fn tests() -> Vec<Test> {
             a_timed_out_handler_keeps_its_place_in_the_limit,
             a_job_behind_a_stuck_handler_is_given_back,
             a_worker_with_stuck_handlers_logs_their_stacks_and_exits,
+            a_job_from_an_older_node_gets_the_whole_grace,
             reused_threads_fill_every_slot_and_inherit_no_failure,
             a_worker_starts_and_stops_without_polling,
             a_worker_polls_the_new_leader_while_the_old_one_is_frozen,
@@ -131,6 +132,10 @@ fn a_worker_polls_the_new_leader_while_the_old_one_is_frozen() {
     let cluster = Cluster::start("python poll", 3, &["--slots", "0"]);
     let pids = [1, 2, 3].map(|id| cluster.pid(id).to_string()).join(" ");
     check(&cluster, &format!("worker_checks frozen_leader {pids}"));
+}
+
+fn a_job_from_an_older_node_gets_the_whole_grace() {
+    check(&single_node(), "worker_checks older_node");
 }
 
 fn a_worker_with_stuck_handlers_logs_their_stacks_and_exits() {

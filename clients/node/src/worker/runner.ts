@@ -205,7 +205,8 @@ class Runner {
       requeue: () => finish(this.#requeue(key, abort)),
       // A requeue could fail a limited job, and would let a suspect crash workers for free.
       isStopping: () =>
-        this.#isStopping && !this.#hasSuspects && !job.at_most_once && !job.has_interruption_limit,
+        this.#isStopping && !this.#hasSuspects && !job.at_most_once &&
+        job.has_interruption_limit === false,
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,

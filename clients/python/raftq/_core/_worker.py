@@ -975,7 +975,11 @@ class Worker:
                 try:
                     body = reserve_body(self.name, incarnation, self._after, min(self.slots, RESERVE_JOBS_MAX),
                                         RESERVE_MS)
-                    jobs = [Job(self, sent) for sent in client.call(RESERVE, body)["jobs"]]
+                    reserved = client.call(RESERVE, body)
+                    jobs = [Job(self, sent) for sent in reserved["jobs"]]
+                    if not reserved.get("marks_limits"):  # on an older node, any job may have a limit
+                        for job in jobs:
+                            job._has_interruption_limit = True
                 except Exception as error:
                     log.debug("worker %s: %s", self.name, error)
                     time.sleep(random.random() * WORKER_PAUSE_MAX)

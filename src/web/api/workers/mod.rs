@@ -268,7 +268,7 @@ struct AssignedShape {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_checkpoints: bool,
     /// The job limits its interruptions, so a stopping worker should not release it early.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Nodes up to release 0.3.0 omit this key, which then counts as true.
     has_interruption_limit: bool,
     #[serde(flatten)]
     #[schemars(with = "Option<Setup>")]
