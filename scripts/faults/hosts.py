@@ -315,6 +315,33 @@ def slow_backup(binary: str) -> None:
         require(cluster.accepts(), "jobs are accepted")
 
 
+def false_alarms(cluster: Cluster, seconds: float) -> list[str]:
+    """Waits, and returns every problem and election meanwhile that a full disk does not explain.
+
+    Outputs do fill the soak's disks, and a leader with a full disk hands over.
+    """
+
+    def handovers() -> int:
+        reason = "because this node's disk is nearly full"
+        return sum(cluster.log(f"node-{it}").count(reason) for it in cluster.ids)
+
+    alarms = list[str]()
+    deadline, term, planned = time.monotonic() + seconds, cluster.status()["term"], handovers()
+    while time.monotonic() < deadline:
+        time.sleep(2)
+        status = cluster.status()
+        problems = [it for it in status["findings"] if it["severity"] == "problem"]
+        found = [it["cause"] for it in problems if it["kind"] != "disk_full"]
+        if status["term"] != term:
+            term, before, planned = status["term"], planned, handovers()
+            if planned == before:
+                found.append(f"an election in term {term}")
+        for alarm in found:
+            print(f"  {datetime.now(timezone.utc):%T}: {alarm}", flush=True)
+        alarms += found
+    return alarms
+
+
 def soak(binary: str, minutes: float) -> None:
     """All conditions together, with a clock jump and a leader kill."""
     with Cluster(binary, disk_mib=500) as cluster:
@@ -334,30 +361,15 @@ def soak(binary: str, minutes: float) -> None:
                 result = cluster.call(*words)
                 acknowledged.update(result.stdout.split() if result.returncode == 0 else [])
 
-        alarms = list[str]()
-
-        def watch(seconds: float) -> None:
-            """Waits, and notes every problem and election meanwhile."""
-            deadline, term = time.monotonic() + seconds, cluster.status()["term"]
-            while time.monotonic() < deadline:
-                time.sleep(2)
-                status = cluster.status()
-                alarms.extend(
-                    it["cause"] for it in status["findings"] if it["severity"] == "problem"
-                )
-                if status["term"] != term:
-                    term = status["term"]
-                    alarms.append(f"an election in term {term}")
-
         with ThreadPoolExecutor() as pool, ExitStack() as stack:
             stack.callback(is_over.set)
             submitters = [pool.submit(keep_submitting) for _ in range(2)]
             until("a job has run", 30, ran.exists)
-            watch(minutes * 20)
+            alarms = false_alarms(cluster, minutes * 20)
             cluster.shift_clocks([1, 2], YEAR)
             time.sleep(15)
             cluster.shift_clocks([1, 2], 0)
-            watch(minutes * 20)
+            alarms += false_alarms(cluster, minutes * 20)
             killed = cluster.leader()
             surviving = [it for it in long if not cluster.job(it)["worker"].endswith(str(killed))]
             cluster.kill(killed)
@@ -368,8 +380,8 @@ def soak(binary: str, minutes: float) -> None:
             cluster.wait_until_ready(600)
             took = time.monotonic() - began
             print(f"  ok: the killed node is ready after {took:.0f} s, under load", flush=True)
-            watch(max(minutes * 20 - took, 0))
-            require(not alarms, f"no problem is reported without a fault: {alarms}")
+            alarms += false_alarms(cluster, max(minutes * 20 - took, 0))
+            require(not alarms, "there is no false alarm or election")
         for submitter in submitters:
             submitter.result()
         cluster.show_status()
