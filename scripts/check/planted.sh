@@ -57,15 +57,20 @@ row() {
     printf '%-26s %-10s %6s %6s  %s\n' "$bug" "$by" "${seed:-?}" "$((took / 1000)).$((took % 1000 / 100))" "$check"
 }
 
+# Prints the simulator's options for a bug.
+options_of() { grep "^$1 " "$known" | cut -s -d' ' -f4- || true; }
+
 # Runs the simulator with a bug: in its known world, and after a miss in seed after seed. Succeeds if nothing catches it.
 simulate() {
-    local bug=$1 seed='' world=''
-    read -r _ seed world < <(grep "^$bug " "$known") || true
+    local bug=$1 seed='' world='' options
+    read -r _ seed world _ < <(grep "^$bug " "$known") || true
+    read -ra options <<<"$(options_of "$bug")"
+    local sim=("$raftq" sim --bug "$bug" --no-shrink "${options[@]}")
     if [ -n "$seed" ]; then
-        "$raftq" sim --bug "$bug" --seed "$seed" --world "$world" --no-shrink || return
+        "${sim[@]}" --seed "$seed" --world "$world" || return
     fi
     touch "$logs/$bug.searched"
-    "$raftq" sim --bug "$bug" --seed 1 --seeds "$seeds_max" --minutes "$minutes" --no-shrink
+    "${sim[@]}" --seed 1 --seeds "$seeds_max" --minutes "$minutes"
 }
 
 # Searches for one bug and writes its rows. Ends with 1 if it was not caught, and with 3 if the simulator is at fault.
@@ -84,7 +89,8 @@ search() {
         return 3
     else
         by=simulator
-        sed -nE "s/^seed=([0-9]+) broken world=([0-9]+).*/$bug \1 \2/p" "$log" >"$logs/$bug.world"
+        sed -nE "s/^seed=([0-9]+) broken world=([0-9]+).*/$bug \1 \2 $(options_of "$bug")/p" "$log" |
+            sed 's/ $//' >"$logs/$bug.world"
         seed=$(awk '{ print $2 "/" $3 }' "$logs/$bug.world")
         check=$(grep -m1 -oE 'BROKEN.*' "$log" | sed -E 's/^BROKEN(: | in world [0-9]+ of seed [0-9]+: )//' | cut -c1-110)
     fi
@@ -129,7 +135,7 @@ elif [ ${#searched[@]} -gt 0 ]; then
     echo "To skip the search next time, run: scripts/check/planted.sh --update ${searched[*]}"
 fi
 
-worlds=$(awk 'NF { print "--seed", $2, "--world", $3 }' <<<"$caught" | sort -u)
+worlds=$(sed -nE 's/^[a-z-]+ ([0-9]+) /--seed \1 --world /p' <<<"$caught" | sort -u)
 say "the same worlds without a bug ..."
 if ! xargs -r -P "$cores" -L 1 "$raftq" sim <<<"$worlds" >"$logs/clean.log" 2>&1; then
     echo "a check fails without any bug: see $logs/clean.log"
