@@ -124,7 +124,8 @@ fn batch_shows_progress_on_request() {
     let told = node.raftq_in(&["submit", "--batch", "-", "--progress"], batch.as_bytes());
     assert_eq!((told.status.code(), stdout(&told).lines().count()), (Some(0), 300));
     let lines: Vec<String> = stderr(&told).lines().map(ToOwned::to_owned).collect();
-    assert_eq!(lines.first().map(String::as_str), Some("raftq: 128 of 300 jobs sent"));
+    // On a slow host, the first line already has a rate.
+    assert_eq!(lines[0].split(',').next(), Some("raftq: 128 of 300 jobs sent"));
     let last = lines.last().unwrap();
     assert!(last.starts_with("raftq: 300 of 300 jobs sent"), "{lines:?}");
 }
