@@ -110,6 +110,22 @@ test('a key that is held back does not delay other keys', async (t) => {
   assert.deepEqual(await statuses([await first, await second]), ['cancelled', 'pending']);
 });
 
+test('held submits share a request, however far apart their calls are', async (t) => {
+  const relay = await startRelay(t, node);
+  const app = new App({ addrs: relay.address, requestTimeout: '50s' });
+  const task = app.declare<number>('set', { queue: 'slow', group: 'g' });
+  relay.response = () => [429, JSON.stringify({ code: 'RESOURCE_EXHAUSTED', message: 'full' })];
+  const submits = [];
+  for (const n of range(4)) {
+    submits.push(task.submit(n));
+    await sleep(150);
+  }
+  delete relay.response;
+  await Promise.all(submits);
+  const merged = relay.calls.find(({ verb }) => verb === 'batch');
+  assert.equal(merged?.body.match(/"payload"/g)?.length, 3);
+});
+
 test('a rejected job is not retried after a later job of its key was accepted', async (t) => {
   const relay = await startRelay(t, node);
   const task = new App({ addrs: relay.address }).declare<number>('set', { queue: 'overtaken' });

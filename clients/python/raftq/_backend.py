@@ -282,8 +282,11 @@ class Cluster:
 
     def _send_ordered_together(self, submits: list[OrderedSubmit]) -> None:
         """A submit whose future stays open is sent again."""
+        lefts = [submit.deadline - self.now() for submit in submits]
         try:
-            with request_limit(min(submit.deadline for submit in submits) - self.now()):
+            # In a backlog, the oldest submit never has the time for a response. It must not keep
+            # the others from having one full try.
+            with request_limit(max(min(lefts), min(max(lefts), TRY_SECONDS))):
                 results = self.client.submit_batch(submit.jobs[0] for submit in submits)
         except Exception as error:  # One job is invalid, and fails again alone.
             log.debug("cannot submit %d jobs together: %s", len(submits), error)

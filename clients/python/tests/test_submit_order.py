@@ -8,6 +8,8 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 import raftq
+from raftq._backend import _request_limit_s
+from raftq._submit_order import OrderedSubmit
 from support import DEADLINE_S, Cluster, until
 
 FULL = raftq.Refused("full", raftq.RESOURCE_EXHAUSTED, "RESOURCE_EXHAUSTED")
@@ -130,6 +132,13 @@ class Order(unittest.TestCase):
         first = task.asubmit(0, "x" * 600_000)  # too large to share its request
         _, rejected, accepted, _ = gathered([first, task.asubmit(1), task.asubmit(2), release()])
         self.assertEqual((rejected.code, accepted.id, self.accepted), (FULL.code, "0" * 32, [0]))
+
+    def test_an_old_submit_leaves_its_request_the_time_for_a_response(self):
+        backend, limits = self.app._connected(), []
+        self.app.client.submit_batch = lambda _jobs: limits.append(_request_limit_s.get()) or []
+        deadlines = backend.now(), backend.now() + 600
+        backend._send_ordered_together([OrderedSubmit([{}], (), set(), at) for at in deadlines])
+        self.assertEqual(limits, [raftq._core.TRY_SECONDS])
 
     def test_a_submit_that_gives_up_blocks_no_later_one(self):
         task, go = self.task.options(group="a"), threading.Event()

@@ -8,6 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Accepted } from '../backend.js';
 import { RaftqError } from '../errors.js';
+import { TIMER_MS_MAX } from '../options.js';
 import { type Transport, isTemporary } from './transport.js';
 
 const IN_FLIGHT_MAX = 4;
@@ -16,7 +17,10 @@ const IN_FLIGHT_MAX = 4;
 const BATCH_JOBS_MAX = 1000;
 const BATCH_BYTES_MAX = 512 << 10;
 
-/** Submits share a request only if their timeouts end within this time of each other. */
+/**
+ * Submits share a request only if their timeouts end within this time of each other. Held submits
+ * are exempt: a key has one request at a time, which must carry all that arrived during the last.
+ */
 const DEADLINE_SPREAD_MS = 100;
 
 const QUEUED_BYTES_MAX = 1 << 30;
@@ -35,6 +39,7 @@ interface Entry {
   keys: string[];
   bytes: number;
   deadline: number;
+  wasHeld?: true;
   /** The latest rejection. If any try may have taken effect, its `unknown` is set. */
   error?: RaftqError;
   resolve(accepted: Accepted): void;
@@ -104,12 +109,14 @@ export class SubmitQueue {
     let [bytes, taken] = [0, 0];
     for (const entry of this.#queue) {
       if (entry.keys.some((key) => this.#keysInFlight.has(key) || this.#heldKeys.has(key))) {
+        entry.wasHeld = true;
         this.#held.push(entry);
         for (const key of entry.keys) this.#heldKeys.add(key);
       } else {
         bytes += entry.bytes;
         const isFull = batch.length === BATCH_JOBS_MAX || bytes > BATCH_BYTES_MAX;
-        if (batch[0] && (isFull || entry.deadline > batch[0].deadline + DEADLINE_SPREAD_MS)) break;
+        const isLater = entry.deadline > (batch[0] ?? entry).deadline + DEADLINE_SPREAD_MS;
+        if (batch[0] && (isFull || (isLater && !entry.wasHeld))) break;
         batch.push(entry);
         this.#queuedBytes -= entry.bytes + SUBMIT_BYTES;
       }
@@ -128,17 +135,31 @@ export class SubmitQueue {
   }
 
   /** Settles every entry. */
-  async #deliver(batch: Entry[]): Promise<void> {
-    const timeoutMs = (batch.at(-1)?.deadline ?? 0) - performance.now();
-    if (timeoutMs < Math.min(SEND_MS_MIN, this.#transport.requestMs / 10)) {
-      const message = `the submit waited ${this.#transport.requestMs} ms behind others of this ` +
-        'process, and was not sent: check the cluster, or raise `requestTimeout`';
-      for (const it of batch) it.reject(it.error ?? record(it, 'RESOURCE_EXHAUSTED', message));
-      return;
-    }
+  async #deliver(entries: Entry[]): Promise<void> {
+    const { requestMs } = this.#transport;
+    const now = performance.now();
+    const batch = entries.filter((entry) => {
+      if (entry.deadline - now >= Math.min(SEND_MS_MIN, requestMs / 10)) return true;
+      const message = `the submit waited ${requestMs} ms behind others of this process, ` +
+        'and was not sent: check the cluster, or raise `requestTimeout`';
+      entry.reject(entry.error ?? record(entry, 'RESOURCE_EXHAUSTED', message));
+      return false;
+    });
+    const last = batch.at(-1);
+    if (!last) return;
+    // The request continues for the later submits, so it may still store an expired one.
+    const expire = (entry: Entry) => {
+      const message = `no response within ${requestMs} ms; the request may still take effect`;
+      entry.reject(record(entry, 'UNAVAILABLE', message, true));
+    };
+    const timers = batch
+      .filter((entry) => entry.deadline < last.deadline - DEADLINE_SPREAD_MS)
+      .map((entry) => setTimeout(expire, Math.min(entry.deadline - now, TIMER_MS_MAX), entry));
     let results: Result[];
     try {
-      results = await this.#request(batch, timeoutMs);
+      results = await this.#request(batch, last.deadline - now).finally(() => {
+        for (const timer of timers) clearTimeout(timer);
+      });
     } catch (error) {
       if (!(error instanceof RaftqError)) throw error;
       const { code, message, unknown } = error;
