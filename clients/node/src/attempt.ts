@@ -383,6 +383,10 @@ async function readArgument(
   throw new Final(`a job in a chain needs one prerequisite, but it has ${results.length}`);
 }
 
+function isFinalError(error: unknown, task: Served | undefined): boolean {
+  return error instanceof Final || task?.finalOn?.some((kind) => error instanceof kind) === true;
+}
+
 function failure(error: unknown, job: Assignment, task: Served | undefined, host: Host): Outcome {
   const outcome = { error: summarize(error) };
   if (error instanceof Declined) host.declined?.(error.message);
@@ -397,8 +401,7 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   }
   // An abort's stack trace shows only this package.
   if (!(error instanceof Aborted)) host.log(`${stackTrace(error)}\n`);
-  const isFinal = error instanceof Final || task?.finalOn?.some((kind) => error instanceof kind);
-  return isFinal ? { ...outcome, final: true } : outcome;
+  return isFinalError(error, task) ? { ...outcome, final: true } : outcome;
 }
 
 async function callHandler(task: Served, job: Assignment, context: RunningJob, host: Host) {
@@ -432,9 +435,13 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     const hooked = () => withSteps(life, host, () => around(app.runHooks, context, handle));
     const run = app.runHooks.length > 0 ? hooked : handle;
     return { output: await current.run({ context, host }, run) };
-  } catch (error) {
+  } catch (thrown) {
+    let error = thrown;
     let outcome: Outcome;
     try {
+      // A retry would run the step again, although it has failed for good.
+      const errors = [thrown, ...(life.scope?.lateErrors ?? [])];
+      error = errors.find((each) => isFinalError(each, task)) ?? thrown;
       outcome = failure(error, job, task, host);
     } catch {
       outcome = { error: 'the handler threw a value that cannot be printed' };

@@ -67,6 +67,8 @@ function observe(signal: AbortSignal, note: () => void): void {
 }
 
 export class StepScope {
+  /** The errors of steps that outlasted a failed handler, which cannot receive them. */
+  readonly lateErrors: unknown[] = [];
   readonly #host: StepHost;
   readonly #killAfterMs: number;
   readonly #storing = new AbortController();
@@ -147,6 +149,7 @@ export class StepScope {
       return await action();
     } catch (error) {
       if (this.#isAborted) this.#frame().mayKnowAbort = true;
+      if (this.#ending === 'threw' && !this.#frame().isRunningStep) this.lateErrors.push(error);
       throw error;
     } finally {
       if (--this.#active === 0) this.#wake();

@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
-import { Aborted, App, type Job, type RunningJob, type TaskOptions } from 'raftq';
+import { Aborted, App, Final, type Job, type RunningJob, type TaskOptions } from 'raftq';
 
 import { failure, testBoth } from './behaviour.mjs';
 import { signalSelf } from './blocking-app.mjs';
@@ -43,6 +43,20 @@ testBoth({
     return async () => {
       await (await task.submit()).result();
       assert.deepEqual(events, ['charge', 'hook', 'ship', 'hook']);
+    };
+  },
+
+  'a Final wins although a sibling has failed first': (app, queue) => {
+    const task = app.task('declined', { queue, ...patient }, (_: void, job) => {
+      const mail = job.step('mail', fail);
+      const decline = () => Promise.reject(new Final('declined'));
+      const charge = job.step('charge', () => mail.catch(() => sleep(20)).then(decline));
+      return Promise.all([charge, mail]);
+    });
+    return async () => {
+      const { attempt, error } = await failure(await task.submit());
+      assert.equal(attempt, 1);
+      assert.match(error ?? '', /declined/);
     };
   },
 
