@@ -168,8 +168,11 @@ def run_attempt(
             raise
         if context._has_yielded:
             return Outcome(has_yielded=True), None
+        finals = (it for it in context._late_errors if isinstance(it, (Final, task._final_on)))
+        error = next(finals, error)
         return failure(error, task._is_final, _has_retry(context)), error
     finally:
+        context._late_errors = ()
         active.reset(tokens[0])
         sink.reset(tokens[1])
         context._has_returned = True
@@ -238,31 +241,40 @@ def _has_retry(context: Context) -> bool:
 
 def failure(
     raised: BaseException,
-    is_final: Callable[[BaseException], bool] = lambda error: False,
+    is_final: Callable[..., bool] = lambda *errors: False,
     has_retry: bool = True,
 ) -> Outcome:
-    """Returns the outcome of an attempt that raised an exception."""
-    error: Any = raised
-    while isinstance(error, _GROUP) and len(error.exceptions) == 1:  # from an asyncio.TaskGroup
-        error = error.exceptions[0]
-    if isinstance(error, RetryAfter):
+    """Returns the outcome of an attempt that raised an exception. In a group, a final error
+    outranks an ordinary one, which outranks the longest delay."""
+    leaves = _leaves(raised)
+    errors = [each for each in leaves if not isinstance(each, RetryAfter)]
+    if not errors:
+        error = max(leaves, key=lambda each: each.seconds)
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
         text = f"retry after {error.seconds:g} s" + (_excerpt(f": {reason}") if reason else "")
-        if getattr(error, "counts", False) and not has_retry:
+        if any(getattr(each, "counts", False) for each in leaves) and not has_retry:
             text += "; the job has no retry left"
             return Outcome(error=text, final=True, traceback=_traceback(raised))
         return Outcome(
             error=text,
             retry_after_ms=round(error.seconds * 1000),
-            hold_group=error.hold_group,
+            hold_group=any(each.hold_group for each in leaves),
         )
+    finals = [each for each in errors if isinstance(each, Final) or is_final(each, raised)]
+    error = (finals or errors)[0]
     if isinstance(error, _Outdated):
         return declined(str(error))
     text = _excerpt(str(error)) if type(error) is Final and str(error) else error_text(error)
-    if isinstance(error, _GROUP):
-        text += f"; the first: {error_text(error.exceptions[0])}"
-    final = isinstance(error, Final) or is_final(error)
-    return Outcome(error=text, final=final, traceback=_traceback(raised))
+    if len(leaves) > 1:
+        text = f"{error_text(raised)}; the first{' final one' if finals else ''}: {text}"
+    return Outcome(error=text, final=bool(finals), traceback=_traceback(raised))
+
+
+def _leaves(error: Any) -> list[Any]:
+    """Returns the exceptions in a group, such as that of an `asyncio.TaskGroup`."""
+    if not isinstance(error, _GROUP):
+        return [error]
+    return [leaf for each in error.exceptions for leaf in _leaves(each)]
 
 
 def conclude(

@@ -75,6 +75,8 @@ class Context:
     _forgiven: int = field(default=0, repr=False, compare=False)
     """The number of attempts before the job's last known progress."""
     _steps_left_running: int = field(default=0, repr=False, compare=False)
+    _late_errors: tuple[BaseException, ...] = field(default=(), repr=False, compare=False)
+    """The errors of steps that the task had stopped waiting for."""
     _main_task: asyncio.Task[Any] | None = field(default=None, repr=False, compare=False)
     """Set while an async task's own coroutine runs."""
 

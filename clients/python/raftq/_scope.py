@@ -33,6 +33,15 @@ class Run:
         self.is_saving = False
         self.is_told = False  # It knows that the attempt is over, so its result may be partial.
         self.is_abandoned = False
+        self.threads: set[asyncio.Future[Any]] = set()  # the calls that its coroutines have started
+        self.holds_cancellation = False
+
+    def lineage(self) -> Iterator[Run]:
+        """Yields this run and the steps that enclose it."""
+        run: Run | None = self
+        while run:
+            yield run
+            run = run.parent
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -41,6 +50,10 @@ class Run:
             yield
         finally:
             _current.reset(token)
+
+
+def current_run() -> Run | None:
+    return _current.get()
 
 
 _Owner = Union["asyncio.Task[Any]", threading.Thread]

@@ -16,6 +16,7 @@ from ._checkpoints import Kind, Write, check_name
 from ._core import RETRY_AFTERS_MAX, Final, Map
 from ._errors import AttemptEnded
 from ._scope import Run, Scope
+from ._shield import Shield
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
 from ._turns import Turns
@@ -59,10 +60,10 @@ class Ledger:
             self.write(result.write)
             self.scope.end(run)
             return self._returned(run, result)
-        except BaseException:
+        except BaseException as error:
             self._used.discard(name)
             if run:
-                self.scope.end(run)
+                self._fail(run, error)
             raise
 
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
@@ -77,9 +78,13 @@ class Ledger:
             if function is asyncio.to_thread and args:
                 saving = await self._call_in_thread(run, codec, args[0], args[1:], kwargs)
             else:
-                with self._ended_on_error(run):
-                    result = await self._acall(run, codec, function, args, kwargs)
-                saving = self._save_step(run, result)
+                try:
+                    with self._ended_on_error(run):
+                        result = await self._acall(run, codec, function, args, kwargs)
+                    saving = self._save_step(run, result)
+                finally:
+                    if run.holds_cancellation:
+                        raise asyncio.CancelledError
             result = await asyncio.wrap_future(saving)
             await self._wait_for_turn(math.inf)
             return self._returned(run, result)
@@ -163,8 +168,9 @@ class Ledger:
                 with run.entered():
                     value = function(*args, **kwargs)
                     if inspect.isawaitable(value):
-                        value = await value
-            if self._context._is_cancelled() and _cancellations(run) != cancellations:
+                        value = await Shield(run, value, self._context._kill_after)
+            was_cancelled = _cancellations(run) != cancellations and not run.holds_cancellation
+            if was_cancelled and self._context._is_cancelled():
                 run.is_told = True  # The function has swallowed the CancelledError.
         finally:
             run.task = None
@@ -238,9 +244,17 @@ class Ledger:
     def _ended_on_error(self, run: Run) -> Iterator[None]:
         try:
             yield
-        except BaseException:
-            self.scope.end(run)
+        except BaseException as error:
+            self._fail(run, error)
             raise
+
+    def _fail(self, run: Run, error: BaseException) -> None:
+        """Ends a run, and keeps its error if the task can no longer receive it."""
+        context = self._context
+        if not run.parent and (context._has_returned or run.holds_cancellation):
+            with self._lock:
+                context._late_errors += (error,)
+        self.scope.end(run)
 
 
 def _cancellations(run: Run) -> float:

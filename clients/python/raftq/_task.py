@@ -129,8 +129,11 @@ class BaseTask(Generic[P, R]):
     def _implementation(self) -> str:
         return implementation_of(self.function)
 
-    def _is_final(self, error: BaseException) -> bool:
-        return isinstance(error, self._final_on) or not isinstance(error, self._retry_on)
+    def _is_final(self, *errors: BaseException) -> bool:
+        """`errors` are an exception and its group. An option can name the class of either."""
+        if any(isinstance(error, self._final_on) for error in errors):
+            return True
+        return not any(isinstance(error, self._retry_on) for error in errors)
 
     def _set_options(self, changes: Map) -> None:
         meta = {**self._options.get("meta", {}), **changes.get("meta", {}), "task": self.name}

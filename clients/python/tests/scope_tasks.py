@@ -117,6 +117,52 @@ async def cancels_a_thread(path: Path) -> None:
         paying.cancel()
 
 
+async def cancels_a_coroutine(path: Path) -> None:
+    """The step's function awaits the thread, as that of `sync_to_async` does."""
+    job = raftq.current()
+    paying = asyncio.ensure_future(job.astep("pay", apay, path))
+    try:
+        await asyncio.to_thread(fail_once, path, job.attempt)
+        await paying
+    finally:
+        paying.cancel()
+
+
+async def times_out_threads() -> list[str]:
+    """Returns the timeouts that fired: one inside a step, and one held for `kill_after`."""
+    job, release, fired = raftq.current(), threading.Event(), []
+
+    async def block() -> None:
+        await asyncio.to_thread(release.wait)
+
+    async def inside() -> None:
+        await asyncio.wait_for(block(), 0.01)
+
+    for name, function, seconds in ("inside", inside, None), ("outside", block, 0.01):
+        try:
+            await asyncio.wait_for(job.astep(name, function), seconds)
+        except asyncio.TimeoutError:
+            fired.append(name)
+    release.set()
+    return fired
+
+
+async def is_declined_late() -> None:
+    job, has_failed = raftq.current(), asyncio.Event()
+
+    async def charge() -> None:
+        await has_failed.wait()
+        while not job._has_returned:
+            await asyncio.sleep(0.01)
+        raise raftq.Final("declined")
+
+    async def mail() -> None:
+        has_failed.set()
+        raise OSError
+
+    await asyncio.gather(job.astep("charge", charge), job.astep("mail", mail))
+
+
 async def leaves_a_step(path: Path) -> None:
     async def hang() -> None:
         try:
@@ -359,7 +405,11 @@ async def ahoards(fails: bool) -> int:
 
 
 LOGGING_IN = everywhere(log_in, alog_in)
-FAILING_SIBLINGS = everywhere(sibling_fails, asibling_fails, cancels_a_thread, retries=1)
+FAILING_SIBLINGS = everywhere(
+    sibling_fails, asibling_fails, cancels_a_thread, cancels_a_coroutine, retries=1
+)
+TIMING_OUT = everywhere(times_out_threads, kill_after="200ms")
+DECLINED = everywhere(is_declined_late, retries=3)
 LEAVING = everywhere(leaves_a_step, kill_after="100ms")
 RESUMING = everywhere(in_steps, in_asteps, with_cursor, with_acursor, nested)
 RESUMING.append(with_two_cursors)

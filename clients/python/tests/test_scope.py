@@ -35,6 +35,19 @@ class Everywhere:
                 job.result(DEADLINE_S)
                 self.assertEqual((words(path), job.info().attempt), (["paying", "paid"], 2))
 
+    def test_a_timeout_ends_a_step_that_waits_for_a_thread(self):
+        for task in tasks.TIMING_OUT:
+            with self.subTest(task.name):
+                self.assertEqual(task.submit().result(DEADLINE_S), ["inside", "outside"])
+
+    def test_a_final_error_wins_although_a_sibling_has_failed_first(self):
+        for task in tasks.DECLINED:
+            with self.subTest(task.name):
+                self.assertRaisesRegex(
+                    raftq.JobFailed, "declined", (job := task.submit()).result, DEADLINE_S
+                )
+                self.assertEqual(job.info().attempt, 1)
+
     def test_a_step_is_cancelled_after_kill_after(self):
         for task in tasks.LEAVING:
             with self.subTest(task.name):
