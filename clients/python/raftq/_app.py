@@ -264,8 +264,9 @@ class App:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"invalid task {function.__name__}: a task cannot be a generator")
         options = self._with_defaults(options)
-        default = _qualified_name(function) if self._qualifies_names else function.__name__
-        name = options.pop("name", None) or checked_name("task name", default)
+        name = options.pop("name", None) or checked_name(
+            "task name", _qualified_name(function) if self._qualifies_names else function.__name__
+        )
         if name in self._tasks:
             module = self._tasks[name].function.__module__
             raise ValueError(f"{module} already has a task named {name}: pass another with name=")
@@ -369,6 +370,12 @@ def _import_name(module: Map) -> str:
 def _qualified_name(function: Any) -> str:
     """Returns the module and name of a function, shortened with a hash if that is not valid."""
     module = getattr(inspect.unwrap(function), "__globals__", {"__name__": function.__module__})
+    script = None if module.get("__spec__") else module.get("__file__")
+    if script and Path(script).with_name("__init__.py").exists():
+        raise ValueError(
+            f"cannot name the task {function.__name__}, because {script} is in a package but runs "
+            "as a script: start it with `python -m`, or set the task's `name`"
+        )
     path = f"{_import_name(module)}.{function.__name__}"
     if re.fullmatch(r"[A-Za-z0-9._]{1,64}", path):
         return path

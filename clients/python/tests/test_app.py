@@ -1,6 +1,7 @@
 """Declarations, submits and the testing mode, without a cluster."""
 
 import asyncio
+import builtins
 import contextlib
 import pickle
 import socket
@@ -80,12 +81,38 @@ class Declarations(Case):
 
         self.assertEqual(name_in("shop.mail"), "shop.mail.send")
         self.assertEqual(name_in("__main__", __file__="/srv/shop.py"), "shop.send")
+        with self.assertRaisesRegex(ValueError, "python -m"):
+            name_in("__main__", __file__=asyncio.tasks.__file__)
         self.assertEqual(name_in("m" * 59), "m" * 59 + ".send")
         first, second = (name_in(start + "m" * 59) for start in "ab")
         self.assertRegex(first, r"^m{50}\.send-[0-9a-f]{8}$")
         self.assertNotEqual(first, second)
         app = raftq.App(qualified_names=True)
         self.assertEqual(app.task(self.add.function, name="add").name, "add")
+
+    @unittest.skipUnless(hasattr(builtins, "ExceptionGroup"), "needs Python 3.11")
+    def test_the_errors_in_a_group_decide_on_a_retry(self):
+        group, later = builtins.ExceptionGroup, raftq.RetryAfter(1)
+        cases = [
+            ([OSError(), group("inner", [later, raftq.Final("no")])], {}, 1),
+            ([OSError(), KeyError()], {"final_on": KeyError}, 1),
+            ([OSError(), KeyError()], {"retry_on": OSError}, 1),
+            ([OSError(), OSError()], {"retry_on": OSError}, 3),
+            ([OSError(), KeyError()], {"retry_on": group}, 3),
+            ([later, OSError()], {}, 3),
+            ([later, later], {}, 5),
+        ]
+
+        def fail(number: int):
+            if raftq.current().attempt < 5:
+                raise group("outer", cases[number][0])
+
+        for number, (errors, options, attempts) in enumerate(cases):
+            with self.subTest(errors=errors, **options):
+                job = self.app.task(fail, name=f"t{number}", retries=2, **options).submit(number)
+                with contextlib.suppress(raftq.JobFailed):
+                    job.result()
+                self.assertEqual(job.info().attempt, attempts)
 
     def test_a_task_is_still_a_function(self):
         self.assertEqual(self.add(1, 2), 3)
