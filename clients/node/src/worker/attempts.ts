@@ -271,8 +271,11 @@ export class Attempts {
         this.abort(key, 'timeout', timeoutMessage(job));
         continue;
       }
-      const message = `${label(job)} is still running after its abort (${aborted.message}): ` +
-        'pass job.signal to everything that the handler awaits';
+      const advice = this.#owner.silenceMs() >= GIVE_UP_MS
+        ? 'the cluster is unreachable, so the handler may be waiting for a save'
+        : 'pass job.signal to everything that the handler awaits';
+      const message =
+        `${label(job)} is still running after its abort (${aborted.message}): ${advice}`;
       this.#owner.send({ type: 'warn', message });
       attempt.log.append(`[raftq: ${message}]\n`);
       this.#running.delete(key);
