@@ -189,7 +189,11 @@ export class StepScope {
     this.#interrupts++;
     // A loop may be over, so it has only a limited time to reach a save.
     await this.#waitWhile(() => this.#loops.size > 0 && !this.#ending && !this.#isAborted);
-    while (!this.#isIdle() && !this.#isAborted) await this.#changed();
+    do {
+      while (!this.#isIdle() && !this.#isAborted) await this.#changed();
+      // The error of a step that has just failed must reach the handler before the requeue.
+      await nextTurn();
+    } while (!this.#isIdle() && !this.#isAborted);
     this.#interrupts--;
     this.#wake();
     if (this.#isAborted) throw this.#host.signal.reason;
