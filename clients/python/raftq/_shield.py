@@ -21,8 +21,11 @@ HOLD_SHARE = 0.9
 class Shield:
     """Awaits a step's function. The caller must raise a cancellation that is still held."""
 
-    def __init__(self, run: Run, work: Awaitable[Any], kill_after: float) -> None:
+    def __init__(
+        self, run: Run, work: Awaitable[Any], kill_after: float, is_withdrawn: Callable[[], bool]
+    ) -> None:
         self._run, self._work, self._hold_s = run, work, HOLD_SHARE * kill_after
+        self._is_withdrawn = is_withdrawn
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._awaited: Any = None
@@ -57,7 +60,8 @@ class Shield:
         run, canceller = self._run, current_run()
         if canceller and run in canceller.lineage():
             return False
-        if any(each.is_abandoned for each in run.lineage()):
+        # Another worker may have a withdrawn job, so its step must not go on to its next effect.
+        if self._is_withdrawn() or any(each.is_abandoned for each in run.lineage()):
             run.holds_cancellation = False
         elif run.threads and not run.holds_cancellation:
             run.holds_cancellation = True

@@ -168,13 +168,18 @@ class Ledger:
                 with run.entered():
                     value = function(*args, **kwargs)
                     if inspect.isawaitable(value):
-                        value = await Shield(run, value, self._context._kill_after)
+                        kill_after = self._context._kill_after
+                        value = await Shield(run, value, kill_after, self._is_withdrawn)
             was_cancelled = _cancellations(run) != cancellations and not run.holds_cancellation
             if was_cancelled and self._context._is_cancelled():
                 run.is_told = True  # The function has swallowed the CancelledError.
         finally:
             run.task = None
         return self._finished(run, codec, value)
+
+    def _is_withdrawn(self) -> bool:
+        """Whether the job was cancelled or has lost its lease. A timeout still allows saves."""
+        return self._context._is_cancelled() and not self._context._timeout_error()
 
     async def _call_in_thread(
         self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map
