@@ -439,7 +439,7 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     let error = thrown;
     let outcome: Outcome;
     try {
-      // A retry would run the step again, although it has failed for good.
+      // A retry would run the step again, although its error is final.
       const errors = [thrown, ...(life.scope?.lateErrors ?? [])];
       error = errors.find((each) => isFinalError(each, task)) ?? thrown;
       outcome = failure(error, job, task, host);
