@@ -73,6 +73,12 @@ def wrong_mtu(binary: str) -> None:
         time.sleep(5)
         require(cluster.leader() != leader, "the old leader has not won again")
         require(cluster.status()["term"] == term, "there is no further election")
+        successors = set()
+        for _ in range(6):
+            cluster.cli("cluster", "transfer")
+            successors.add(cluster.leader())
+            time.sleep(1.5)
+        require(leader not in successors, "no transfer returns to the old leader")
 
 
 def wrong_mtu_everywhere(binary: str) -> None:
@@ -95,7 +101,7 @@ def wrong_mtu_to_one_follower(binary: str) -> None:
         cluster.start_nodes()
         (follower, other), leader = cluster.followers(), cluster.leader()
         cluster.drop(leader, follower, above_bytes=1400)
-        submit_large(cluster)
+        submit_large(cluster, 3000)
         try:
             until("the status names the link", 10, lambda: cluster.finds("link_stalled", follower))
         finally:

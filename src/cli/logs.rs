@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
+use crate::cli::support::added_args::Added;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::job_ids;
@@ -44,18 +45,24 @@ pub(crate) struct LogsOptions {
     #[command(flatten)]
     pub(crate) args: LogsArgs,
 
+    #[command(flatten)]
+    pub(crate) added: Added<LogsFlags>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct LogsFlags {
     /// Print the complete output of the last attempt, which its worker keeps in a file.
     #[arg(long)]
-    pub(crate) full: bool,
+    full: bool,
 
     /// Print the complete output of this attempt. With -f, follow it until it ends.
     #[arg(long, value_name = "N")]
-    pub(crate) attempt: Option<u32>,
+    attempt: Option<u32>,
 }
 
 /// The released options of `logs`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args = Added::<LogsFlags>::args())]
 pub struct LogsArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
@@ -87,10 +94,10 @@ struct PartShape {
 /// Runs `logs` until the job finishes or stdout is closed. After the first response, an outage is
 /// an error only if `--timeout` is set.
 pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -> Outcome {
-    let (args, is_full) = (&options.args, options.full);
+    let (args, is_full) = (&options.args, options.added.full);
     let id = job_ids::to_see(&args.id, session)?;
     let mut printer = Printer { id, session, out, attempt: 0, unfinished: Vec::new() };
-    if let Some(attempt) = options.attempt {
+    if let Some(attempt) = options.added.attempt {
         return print_attempt(attempt, args.follow, &mut printer);
     }
     let reader = session.output(id, args.follow);

@@ -4,6 +4,7 @@ pub use crate::compat::cli_result::*;
 use clap::Args;
 
 use crate::cli::submit::print_result;
+use crate::cli::support::added_args::Added;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
@@ -42,9 +43,15 @@ pub(crate) struct ResultOptions {
     #[command(flatten)]
     pub(crate) args: ResultArgs,
 
+    #[command(flatten)]
+    pub(crate) added: Added<ResultFlags>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct ResultFlags {
     /// Print only the part of a long result that is in the job's record, with a warning on stderr.
     #[arg(long)]
-    pub(crate) partial: bool,
+    partial: bool,
 }
 
 /// The released options of `result`.
@@ -55,7 +62,8 @@ pub(crate) struct ResultOptions {
         result is read from its worker's disk. If a part of the result is missing, the exit code \
         is 1.\n\n\
         Exit codes: 0 if the job completed, 8 if it failed or was cancelled, 6 if it has not \
-        finished (use raftq wait ID), 3 if it does not exist."
+        finished (use raftq wait ID), 3 if it does not exist.",
+    args = Added::<ResultFlags>::args()
 )]
 pub struct ResultArgs {
     /// The job's id, or its first or last digits.
@@ -78,7 +86,7 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
 pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
     let job = session.get(job_ids::to_see(&options.args.id, session)?)?;
     match job.status {
-        Status::Completed if job.is_stdout_cut() && !options.partial => {
+        Status::Completed if job.is_stdout_cut() && !options.added.partial => {
             print_long_result(&job, session, out)
         }
         Status::Completed => {

@@ -109,6 +109,7 @@ export interface Assignment extends RetryBudget {
   kill_after_ms?: number;
   lease_ms?: number | null;
   at_most_once?: boolean;
+  /** An older node omits this key, so any of its jobs may have a limit. */
   has_interruption_limit?: boolean;
   keep_output?: number;
   slot_ms?: number;
@@ -282,7 +283,9 @@ async function withSteps<T>(life: Lifetime, host: Host, action: () => Promise<T>
     ending = 'returned';
     return result;
   } finally {
-    const reason = life.scope && (await life.scope.settle(ending));
+    const { scope } = life;
+    // The hooks must not see an outcome that is discarded.
+    const reason = scope && (await scope.unlessRequeued(() => scope.settle(ending)));
     if (reason) {
       life.hasAbandonedStep = true;
       host.log(`[raftq: ${reason.message}]\n`);
@@ -382,6 +385,10 @@ async function readArgument(
   throw new Final(`a job in a chain needs one prerequisite, but it has ${results.length}`);
 }
 
+function isFinalError(error: unknown, task: Served | undefined): boolean {
+  return error instanceof Final || task?.finalOn?.some((kind) => error instanceof kind) === true;
+}
+
 function failure(error: unknown, job: Assignment, task: Served | undefined, host: Host): Outcome {
   const outcome = { error: summarize(error) };
   if (error instanceof Declined) host.declined?.(error.message);
@@ -396,8 +403,7 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   }
   // An abort's stack trace shows only this package.
   if (!(error instanceof Aborted)) host.log(`${failedStepLine(error)}${stackTrace(error)}\n`);
-  const isFinal = error instanceof Final || task?.finalOn?.some((kind) => error instanceof kind);
-  return isFinal ? { ...outcome, final: true } : outcome;
+  return isFinalError(error, task) ? { ...outcome, final: true } : outcome;
 }
 
 async function callHandler(task: Served, job: Assignment, context: RunningJob, host: Host) {
@@ -419,7 +425,7 @@ async function callHandler(task: Served, job: Assignment, context: RunningJob, h
   }
 }
 
-/** Runs the attempt. Never rejects. */
+/** Runs the attempt. Never rejects, and stays pending after `host.requeue()`. */
 export async function runAttempt(app: Registry, job: Assignment, host: Host): Promise<Outcome> {
   let task: Served | undefined;
   const life: Lifetime = { isOver: false };
@@ -431,9 +437,13 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     const hooked = () => withSteps(life, host, () => around(app.runHooks, context, handle));
     const run = app.runHooks.length > 0 ? hooked : handle;
     return { output: await current.run({ context, host }, run) };
-  } catch (error) {
+  } catch (thrown) {
+    let error = thrown;
     let outcome: Outcome;
     try {
+      // A retry would run the step again, although its error is final.
+      const errors = [thrown, ...(life.scope?.lateErrors ?? [])];
+      error = errors.find((each) => isFinalError(each, task)) ?? thrown;
       outcome = failure(error, job, task, host);
     } catch {
       outcome = { error: 'the handler threw a value that cannot be printed' };

@@ -17,6 +17,7 @@ from ._checkpoints import Kind, Write, check_name
 from ._core import RETRY_AFTERS_MAX, Final, Map
 from ._errors import AttemptEnded
 from ._scope import Run, Scope
+from ._shield import Shield
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
 from ._turns import Turns
@@ -62,10 +63,10 @@ class Ledger:
             self.write(result.write)
             self.scope.end(run)
             return self._returned(run, result)
-        except BaseException:
+        except BaseException as error:
             self._used.discard(name)
             if run:
-                self.scope.end(run)
+                self._fail(run, error)
             raise
 
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
@@ -80,9 +81,13 @@ class Ledger:
             if function is asyncio.to_thread and args:
                 saving = await self._call_in_thread(run, codec, args[0], args[1:], kwargs)
             else:
-                with self._ended_on_error(run):
-                    result = await self._acall(run, codec, function, args, kwargs)
-                saving = self._save_step(run, result)
+                try:
+                    with self._ended_on_error(run):
+                        result = await self._acall(run, codec, function, args, kwargs)
+                    saving = self._save_step(run, result)
+                finally:
+                    if run.holds_cancellation:
+                        raise asyncio.CancelledError
             result = await asyncio.wrap_future(saving)
             await self._wait_for_turn(math.inf)
             return self._returned(run, result)
@@ -166,12 +171,18 @@ class Ledger:
                 with run.entered(), _NamingErrors(codec.name):
                     value = function(*args, **kwargs)
                     if inspect.isawaitable(value):
-                        value = await value
-            if self._context._is_cancelled() and _cancellations(run) != cancellations:
+                        kill_after = self._context._kill_after
+                        value = await Shield(run, value, kill_after, self._is_withdrawn)
+            was_cancelled = _cancellations(run) != cancellations and not run.holds_cancellation
+            if was_cancelled and self._context._is_cancelled():
                 run.is_told = True  # The function has swallowed the CancelledError.
         finally:
             run.task = None
         return self._finished(run, codec, value)
+
+    def _is_withdrawn(self) -> bool:
+        """Whether the job was cancelled or has lost its lease. A timeout still allows saves."""
+        return self._context._is_cancelled() and not self._context._timeout_error()
 
     async def _call_in_thread(
         self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map
@@ -241,9 +252,17 @@ class Ledger:
     def _ended_on_error(self, run: Run) -> Iterator[None]:
         try:
             yield
-        except BaseException:
-            self.scope.end(run)
+        except BaseException as error:
+            self._fail(run, error)
             raise
+
+    def _fail(self, run: Run, error: BaseException) -> None:
+        """Ends a run, and keeps its error if the task can no longer receive it."""
+        context = self._context
+        if not run.parent and (context._has_returned or run.holds_cancellation):
+            with self._lock:
+                context._late_errors += (error,)
+        self.scope.end(run)
 
 
 class _NamingErrors:

@@ -120,6 +120,10 @@ impl<W> Replica<W> {
         (age_ms < MEMORY_TICKS * TICK_MS).then_some(Resignation { age_ms, ..resignation })
     }
 
+    pub(in crate::replica) fn has_resigned(&self, id: NodeId) -> bool {
+        self.resignation().is_some_and(|it| it.node == id)
+    }
+
     /// On a leader, returns how long entries have waited since the last commit, in any term.
     fn own_commit_wait_ms(&self) -> Option<u64> {
         let since = self.health.links.uncommitted.map_or(self.now, |(_, since)| since);
@@ -198,8 +202,8 @@ impl<W> Replica<W> {
         let count = elections.filter(|(_, at)| self.now.0 - at.0 < MEMORY_TICKS).count();
         (count >= ELECTIONS_MIN).then(|| {
             let cause = format!("There were {count} or more elections in the last minute.");
-            let remedy =
-                "Check whether the nodes are short of CPU time, or their links lose packets.";
+            let remedy = "Check whether the nodes are short of CPU time, or their links lose \
+                          packets or have a wrong MTU.";
             Finding::warning(kinds::FREQUENT_ELECTIONS, None, cause, remedy)
         })
     }
