@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Checks the Python package, scripts/raftq.py and the Node.js declarations against each release.
 
-The Python check uses RAFTQ_PYTHON or this interpreter, with msgpack, django and django-tasks.
+The Python check uses RAFTQ_PYTHON or this interpreter, with msgpack, celery, django and
+django-tasks.
 package_exceptions.txt lists the accepted differences.
 
 Exit codes: 0 compatible, 1 a rule is violated, 2 the check could not run.

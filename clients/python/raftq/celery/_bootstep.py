@@ -1,0 +1,147 @@
+"""Connects a Celery worker's requests to the deliveries of its task channel."""
+
+from __future__ import annotations
+
+import functools
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import celery
+from celery import bootsteps, signals
+from celery.exceptions import ImproperlyConfigured
+from celery.worker.consumer.mingle import Mingle
+from celery.worker.request import Request
+
+from .._core import WORKER_SLOTS_MAX, Report, error_text, log
+from . import _jobs
+from ._channel import Channel
+from ._consumer import JobConsumer
+from ._history import StartRecorder
+from ._intake import Delivery
+from ._requests import METHODS, Execution
+
+OLDEST_CELERY, NEWEST_CELERY = (5, 6), (5, 7)
+
+
+def install(sender: Any, **_: object) -> None:
+    """Handles `worker_init`."""
+    sender.app.steps["consumer"].add(RaftqStep)
+    # Celery knows by name where a new worker can ask the others for the revoked ids.
+    Mingle.compatible_transports.add("raftq")
+
+
+def check_celery() -> None:
+    version = tuple(celery.VERSION[:2])
+    missing = [name for name in METHODS if not callable(getattr(Request, name, None))]
+    if version < OLDEST_CELERY or missing:
+        why = f", whose Request lacks {', '.join(missing)}" if missing else ""
+        raise ImproperlyConfigured(
+            f"raftq does not support Celery {celery.__version__}{why}: install Celery 5.6 or 5.7"
+        )
+    if version > NEWEST_CELERY:
+        log.warning("raftq supports Celery 5.6 and 5.7, but this is %s", celery.__version__)
+
+
+def _slots(consumer: Any, _prefetch_count: int = 0) -> int:
+    """Celery's own count also changes with every ETA, which would restart the intake."""
+    autoscaler = getattr(consumer.controller, "autoscaler", None)
+    processes = autoscaler.max_concurrency if autoscaler else consumer.pool.num_processes
+    return int(max(processes, 1) * consumer.prefetch_multiplier or WORKER_SLOTS_MAX)
+
+
+class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
+    """A step of the consumer's blueprint, between the task consumer's creation and its start."""
+
+    requires = ("celery.worker.consumer.tasks:Tasks",)
+
+    def __init__(self, consumer: Any, **options: object) -> None:
+        super().__init__(consumer, **options)
+        self.enabled = consumer.conninfo.transport.driver_type == "raftq"
+        self._consumer = consumer
+        self._channel: Channel | None = None
+        # Celery gets a new channel when it reconnects, but its running tasks keep their jobs.
+        self._deliveries = weakref.WeakValueDictionary[str, Delivery]()
+        self._job_consumers: list[JobConsumer] = []
+        if not self.enabled:
+            return
+        check_celery()
+        consumer.conninfo.transport.broadcaster.buffers_events = True
+        consumer.on_decode_error = functools.partial(self._on_undecodable, consumer.on_decode_error)
+        self._recorder = StartRecorder()
+        self._receivers = {
+            signals.task_received: self._on_received,
+            signals.task_revoked: self._on_revoked,
+            signals.task_unknown: self._on_rejected,
+            signals.task_rejected: self._on_rejected,
+        }
+
+    def start(self, consumer: Any) -> None:
+        channel = self._channel = consumer.task_consumer.channel
+        channel.jobs.hostname = consumer.hostname
+        channel.slots_for = functools.partial(_slots, consumer)
+        channel.basic_qos()
+        channel.settle = self._settle
+        channel.deliveries = self._deliveries
+        self._job_consumers = [it for it in self._job_consumers if it.deliveries()] + [channel.jobs]
+        for signal, receiver in self._receivers.items():
+            signal.connect(receiver)
+
+    def stop(self, consumer: Any) -> None:
+        """Gives back the prefetched jobs, so that they need not wait for the running tasks."""
+        if self._channel:
+            self._channel.jobs.pause()
+            for delivery in self._channel.jobs.deliveries():
+                delivery.release_unless_begun()
+
+    def shutdown(self, consumer: Any) -> None:
+        """Runs after the pool has stopped. During an outage, results wait for one lease."""
+        for jobs in self._job_consumers:
+            jobs.close(consumer.conninfo.transport.settings.lease_ms / 1000)
+        self._recorder.close()
+        for signal, receiver in self._receivers.items():
+            signal.disconnect(receiver)
+
+    def _delivery(self, properties: dict[str, Any] | None) -> Delivery | None:
+        return self._deliveries.get((properties or {}).get("delivery_tag", ""))
+
+    def _on_loop(self, action: Callable[[], None]) -> None:
+        if self._channel:
+            self._channel.transport.inbox.put(action, is_urgent=True)
+
+    def _settle(self, delivery: Delivery, action: Callable[[], None]) -> None:
+        """Applies an acknowledgement or rejection only to a message that has no other outcome.
+
+        Celery sends the signal with the reason just afterwards, so the action has to wait.
+        """
+        if not delivery.is_in_pool:
+            self._on_loop(action)
+
+    def _on_received(self, request: Any, **_: object) -> None:
+        if delivery := self._delivery(request.message.properties):
+            Execution(delivery, self._consumer.pool, self._recorder).wrap(request, self._on_loop)
+
+    def _on_revoked(self, request: Any, expired: bool, **_: object) -> None:
+        if not (delivery := self._delivery(request.properties)):
+            return
+
+        def cancel() -> Report:
+            _jobs.cancel_quietly(delivery.cluster, delivery.job.id)
+            return Report(error="revoked", final=True)  # This counts only if the cancel failed.
+
+        if expired:
+            delivery.finish(Report(error="expired before it started", final=True))
+        elif delivery.is_cancelled:  # A second cancel could hit the job after a manual retry.
+            delivery.finish(Report(error="cancelled", final=True))
+        else:
+            delivery.finish_later(cancel)
+
+    def _on_rejected(self, message: Any, exc: Exception | None, **signal: object) -> None:
+        if delivery := self._delivery(message.properties):
+            why = error_text(exc) if exc else "not a task"
+            error = f"NotRegistered: {signal['name']}" if "name" in signal else why
+            delivery.finish(Report(error=error, final=True))
+
+    def _on_undecodable(self, original: Callable[..., None], message: Any, exc: Exception) -> None:
+        self._on_rejected(message, exc)
+        original(message, exc)

@@ -1,0 +1,211 @@
+"""Events, remote control and fanout exchanges, which every current subscriber receives.
+
+A broadcast is a job that never starts, and that cancels its predecessor. Its payload is a list of
+messages. Subscribers follow the queue with WATCH.
+"""
+
+from __future__ import annotations
+
+import collections
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from kombu.utils import json
+
+from .._core import (
+    FAILED_PRECONDITION,
+    JOB_BYTES_MAX,
+    NOT_FOUND,
+    PERMISSION_DENIED,
+    RESOURCE_EXHAUSTED,
+    Client,
+    RaftqError,
+    _warn,
+)
+from ._cluster import Cluster, in_background
+from ._messages import Envelope, check_size, encode
+
+EVENTS, BROADCASTS, REPLIES = "celery.events", "celery.broadcasts", "celery.replies"
+# The cluster also keeps every job for 5 s. A subscriber that lags beyond both misses messages.
+RETENTION = {EVENTS: {"count": 20}, BROADCASTS: {"count": 100}, REPLIES: {"count": 20}}
+
+WATCH = 0x1F
+WATCH_MS = 5_000
+WATCH_PAUSE_S = 0.01
+RETRY_PAUSE_S = 1.0
+NEVER_MS = 316_224_000_000  # the longest delay, ten years
+BUFFERED_BYTES_MAX = 8 << 20
+BATCH_PAUSE_S = 0.1
+FLUSH_S = 2.0
+
+Listener = Callable[[Envelope], None]
+
+
+class Broadcaster:
+    """Sends and receives the broadcasts of one process."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        # Set in a worker's main process, whose loop must not wait for the cluster.
+        self.buffers_events = False
+        self._has_checked_retention = False
+        self._lock = threading.RLock()  # Celery publishes from signal handlers.
+        self._events: collections.deque[bytes] = collections.deque()
+        self._event_bytes = 0
+        self._sender: threading.Thread | None = None
+        self._listeners: dict[str, set[Listener]] = {}  # of each queue that a thread follows
+
+    def publish(self, queue: str, envelope: Envelope) -> None:
+        message = encode(envelope)
+        check_size(b"[%b]" % message)
+        if queue != EVENTS or not self.buffers_events:
+            self._submit(queue, [message])
+            return
+        with self._lock:
+            self._events.append(message)
+            self._event_bytes += len(message)
+            while self._event_bytes > BUFFERED_BYTES_MAX:
+                self._event_bytes -= len(self._events.popleft())
+                _warn("celery events", "dropping Celery's oldest events: the buffer is full")
+            self._sender = self._sender or in_background(self._send_events)
+
+    def flush(self) -> None:
+        """Waits a moment for the buffered events."""
+        if sender := self._sender:
+            sender.join(FLUSH_S)
+
+    def _send_events(self) -> None:
+        while batch := self._next_batch():
+            try:
+                self._submit(EVENTS, batch)
+            except RaftqError as error:
+                _warn("celery events", f"dropping Celery's events: {error}")
+            time.sleep(BATCH_PAUSE_S)
+
+    def _next_batch(self) -> list[bytes]:
+        batch, size = [], 1
+        with self._lock:
+            while self._events and (size := size + len(self._events[0]) + 1) <= JOB_BYTES_MAX:
+                batch.append(self._events.popleft())
+                self._event_bytes -= len(batch[-1])
+            if not batch:
+                self._sender = None
+        return batch
+
+    def _submit(self, queue: str, messages: list[bytes]) -> None:
+        if not self._has_checked_retention:
+            self._check_retention()
+            self._has_checked_retention = True
+        payload = b"[%b]" % b",".join(messages)
+        self._cluster.client.submit(
+            payload=payload, queue=queue, delay_ms=NEVER_MS, unique="latest", replace=True
+        )
+
+    def _check_retention(self) -> None:
+        client = self._cluster.client
+        ruled = {queue["name"] for queue in client.queues() if queue.get("retain")}
+        try:
+            for queue in RETENTION.keys() - ruled:
+                client.change_queue(queue, {"retain": RETENTION[queue]})
+        except RaftqError as error:
+            if error.code != PERMISSION_DENIED:
+                raise
+            _warn(
+                "celery retention",
+                "Celery's events and broadcasts can push finished jobs out of the cluster: run "
+                "`python -m raftq.celery apply URL` once, with an admin token",
+            )
+
+    def subscribe(self, queue: str, listener: Listener) -> None:
+        """Calls the listener, from another thread, with every message from now on."""
+        with self._lock:
+            if queue in self._listeners:
+                self._listeners[queue].add(listener)
+                return
+        position = _now(self._cluster.client)
+        # A token that may not read the queue has to fail here, and not in the background.
+        self._cluster.client.call(WATCH, {"queue": queue})
+        with self._lock:
+            if queue not in self._listeners:
+                self._listeners[queue] = set()
+                in_background(self._follow, queue, position)
+            self._listeners[queue].add(listener)
+
+    def unsubscribe(self, queue: str, listener: Listener) -> None:
+        with self._lock:
+            self._listeners.get(queue, set()).discard(listener)
+
+    def _follow(self, queue: str, position: dict[str, int]) -> None:
+        with self._cluster.new_client() as client:
+            feed = _Feed(client, queue, position)
+            while self._has_listeners(queue):
+                try:
+                    for envelope in feed.poll():
+                        with self._lock:
+                            listeners = list(self._listeners[queue])
+                        for listener in listeners:
+                            listener(envelope)
+                    time.sleep(WATCH_PAUSE_S)
+                except Exception as error:  # The thread must outlive any one failure.
+                    _warn(f"celery feed {queue}", f"cannot read queue {queue}: {error}")
+                    time.sleep(RETRY_PAUSE_S)
+
+    def _has_listeners(self, queue: str) -> bool:
+        with self._lock:
+            if not self._listeners[queue]:
+                del self._listeners[queue]
+            return queue in self._listeners
+
+
+def _now(client: Client) -> dict[str, int]:
+    """Returns the leader's position. That of a lagging node would replay old commands."""
+    return {"index": client.status()["commit_index"] + 1}
+
+
+class _Feed:
+    """A position in the broadcasts of one queue. After an error, `poll` continues from there."""
+
+    def __init__(self, client: Client, queue: str, position: dict[str, int]) -> None:
+        self._client, self._queue, self._position = client, queue, position
+
+    def poll(self) -> Iterator[Envelope]:
+        page = self._watch()
+        for event in page["events"]:
+            is_new = event["change"]["what"] == "submitted"
+            payload = self._payload(event["change"]["job"]) if is_new else b"[]"
+            self._position = event["position"]
+            yield from json.loads(payload)
+        self._position = page["next"]
+        if not page["events"]:
+            self._client._leader = None  # The node may be cut off from the others.
+
+    def _watch(self) -> dict[str, Any]:
+        body = {"queue": self._queue, "after": self._position}
+        try:
+            return self._client.call(WATCH, {**body, "wait_ms": WATCH_MS}, RETRY_PAUSE_S * 3)
+        except RaftqError as error:
+            self._client._leader = None
+            if error.code == RESOURCE_EXHAUSTED:  # The node has too many waiting watchers.
+                return self._client.call(WATCH, body)
+            if error.code != FAILED_PRECONDITION:
+                raise
+        # The node's history starts later. The leader may have more, and is asked from here on.
+        self._client.status()
+        try:
+            return self._client.call(WATCH, body)
+        except RaftqError as error:
+            if error.code != FAILED_PRECONDITION:
+                raise
+        _warn(f"celery feed {self._queue}", f"messages in queue {self._queue} may have been missed")
+        return self._client.call(WATCH, {"queue": self._queue, "oldest": True})
+
+    def _payload(self, job: bytes) -> bytes:
+        try:
+            return bytes(self._client.get(job)["body"].get("payload", b"[]"))
+        except RaftqError as error:
+            if error.code != NOT_FOUND:
+                raise
+            _warn(f"celery feed {self._queue}", f"missed a purged message in queue {self._queue}")
+            return b"[]"

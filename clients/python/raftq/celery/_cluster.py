@@ -1,0 +1,115 @@
+"""A transport's settings, and the clients that reach its cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from celery import current_task
+from kombu.exceptions import OperationalError
+
+from .._core import PERMISSION_DENIED, Client, RaftqError, _checked_lease
+
+DEFAULT_PORT = 7101
+DEFAULT_LEASE = "30s"
+# The timeout of a request from inside a task. If that fails, a retry or a chain is cut short.
+TASK_TIMEOUT_S = 60.0
+
+
+class Unavailable(ConnectionError):
+    """The cluster did not respond. kombu retries after this error."""
+
+
+class Settings(NamedTuple):
+    """The contents of `broker_url` and `broker_transport_options`."""
+
+    addrs: tuple[str, ...]
+    token: str | None
+    lease_ms: int
+    reverse_priority: bool
+
+    @classmethod
+    def parse(cls, urls: Sequence[str], options: Mapping[str, Any]) -> Settings:
+        """Ignores unknown options, because the result backend and other brokers share them."""
+        nodes = [_parse_url(url.strip()) for url in urls if url.strip()]
+        tokens = {token for _, token in nodes if token}
+        if not nodes or len(tokens) > 1:
+            raise ValueError("invalid broker URL: expected at least one node and at most one token")
+        lease = _checked_lease("lease", options.get("lease", DEFAULT_LEASE))
+        if isinstance(lease, str):
+            raise ValueError('invalid lease "auto": expected a duration such as "30s"')
+        addrs = tuple(dict.fromkeys(addr for addr, _ in nodes))
+        return cls(addrs, next(iter(tokens), None), lease, bool(options.get("reverse_priority")))
+
+    def __repr__(self) -> str:
+        return f"Settings({','.join(self.addrs)})"  # Error trackers record local variables.
+
+
+def _parse_url(url: str) -> tuple[str, str]:
+    """Returns the address and the token. The error does not quote the URL, to hide the token."""
+    with contextlib.suppress(ValueError):
+        parts = urlsplit(url)
+        has_extras = parts.username or parts.path.strip("/") or parts.query or parts.fragment
+        host = parts.hostname
+        if parts.scheme == "raftq" and host and "," not in host and not has_extras:
+            host = f"[{host}]" if ":" in host else host
+            return f"{host}:{parts.port or DEFAULT_PORT}", unquote(parts.password or "")
+    raise ValueError(
+        "invalid broker URL: expected raftq://HOST:PORT or raftq://:TOKEN@HOST:PORT, "
+        "with `;` between the URLs of several nodes"
+    )
+
+
+class Cluster:
+    """The clients of one process for one cluster."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self._client = self.new_client()
+        self._task_client = Client(settings.addrs, TASK_TIMEOUT_S, token=settings.token)
+        # An attempt belongs to the environment's token, with which its worker has registered.
+        self.worker_client = Client(settings.addrs, TASK_TIMEOUT_S)
+
+    @property
+    def client(self) -> Client:
+        """The client that submits and reads."""
+        return self._task_client if is_in_task() else self._client
+
+    def new_client(self) -> Client:
+        return Client(self.settings.addrs, token=self.settings.token)
+
+
+def is_in_task() -> bool:
+    return bool(current_task) and not (
+        current_task.request.called_directly or current_task.request.is_eager
+    )
+
+
+@contextlib.contextmanager
+def kombu_errors() -> Iterator[None]:
+    """Converts errors, so that kombu retries only those that can go away."""
+    try:
+        yield
+    except RaftqError as error:
+        raise (rejection(error) if error.is_final() else Unavailable(f"raftq: {error}")) from error
+
+
+def rejection(error: RaftqError) -> Exception:
+    advice = (
+        ". A Celery worker needs a worker's token in RAFTQ_TOKEN, and a submitter's token in the "
+        "broker URL. See docs/celery.md"
+    )
+    rejected: Exception = OperationalError(
+        f"raftq: {error}{advice if error.code == PERMISSION_DENIED else ''}"
+    )
+    return rejected
+
+
+def in_background(action: Callable[..., object], *args: object) -> threading.Thread:
+    """Keeps a request off Celery's loop, which must go on during an outage."""
+    thread = threading.Thread(target=action, args=args, name="raftq-celery", daemon=True)
+    thread.start()
+    return thread

@@ -1,0 +1,151 @@
+"""Receives the jobs of one channel."""
+
+from __future__ import annotations
+
+import functools
+import queue as queues
+from collections.abc import Callable
+
+from celery.exceptions import WorkerShutdown
+
+from .._core import WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, RaftqError, Report, log
+from . import _history, _jobs
+from ._cluster import Cluster, in_background, rejection
+from ._inbox import Inbox
+from ._intake import Delivery, Intake
+
+# Stands in for kombu's unlimited prefetch count.
+DEFAULT_SLOTS = 256
+GET_POLL_S = 0.2
+
+Callback = Callable[[Delivery], bool]
+
+
+class JobConsumer:
+    """A raftq worker has fixed queues and slots. After a change, this starts a new one, and the
+    previous one exits once its jobs have finished."""
+
+    def __init__(self, cluster: Cluster, inbox: Inbox) -> None:
+        self._cluster, self._inbox = cluster, inbox
+        # Set if the jobs go to a Celery worker.
+        self.hostname: str | None = None
+        self._slots = DEFAULT_SLOTS
+        self._callbacks: dict[str, Callback] = {}  # by queue
+        self._current: Intake | None = None
+        self._intakes: set[Intake] = set()
+
+    def add(self, queue: str, callback: Callback) -> None:
+        if len({*self._callbacks, queue}) > WORKER_QUEUES_MAX:
+            raise ValueError(f"a worker can consume at most {WORKER_QUEUES_MAX} queues")
+        self._callbacks[queue] = callback
+        self._replace_intake()
+
+    def remove(self, queue: str) -> None:
+        if self._callbacks.pop(queue, None):
+            self._replace_intake()
+            for delivery in self.deliveries():
+                if delivery.job.queue == queue and not delivery.is_delivered:
+                    delivery.release()
+
+    def set_slots(self, count: int) -> None:
+        slots = min(count or DEFAULT_SLOTS, WORKER_SLOTS_MAX)
+        if slots != self._slots:
+            self._slots = slots
+            self._replace_intake()
+
+    def deliveries(self) -> list[Delivery]:
+        return [each for intake in list(self._intakes) for each in intake.deliveries()]
+
+    def get(self, queue: str) -> Delivery | None:
+        """Takes one job, if any is ready."""
+        if not _jobs.counts(self._cluster, queue)[0]:
+            return None
+        arrived: queues.Queue[Delivery | Exception | None] = queues.Queue()
+
+        def on_exit(intake: Intake, error: Exception | None) -> None:
+            self._intakes.discard(intake)
+            arrived.put(error)
+
+        def on_delivery(delivery: Delivery) -> None:
+            delivery._intake.drain()
+            arrived.put(delivery)
+
+        intake = Intake(self._cluster, None, [queue], 1, on_delivery, on_exit)
+        self._intakes.add(intake)
+        try:
+            while True:
+                try:
+                    result = arrived.get(timeout=GET_POLL_S)
+                except queues.Empty:
+                    if _jobs.counts(self._cluster, queue)[0] or intake.has_assignment():
+                        continue
+                    result = None  # Another consumer was faster.
+                if isinstance(result, Exception):
+                    raise result
+                if result is None:
+                    intake.close(0)
+                else:
+                    intake.drain_now()
+                return result
+        except BaseException:
+            intake.close(0)
+            raise
+
+    def pause(self) -> None:
+        """Stops consuming every queue."""
+        self._callbacks.clear()
+        self._replace_intake()
+
+    def close(self, patience_s: float) -> None:
+        self.pause()
+        for intake in list(self._intakes):
+            intake.close(patience_s)
+
+    def _replace_intake(self) -> None:
+        """The new one starts at the next drain, so that several changes need only one."""
+        if self._current:
+            self._current.drain()
+        self._current = None
+        if self._callbacks:
+            self._inbox.put(self._start_intake, is_urgent=True)
+
+    def _start_intake(self) -> None:
+        if self._callbacks and not self._current:
+            names = list(self._callbacks)
+            self._current = Intake(
+                self._cluster, self.hostname, names, self._slots, self._receive, self._on_exit
+            )
+            self._intakes.add(self._current)
+
+    def _receive(self, delivery: Delivery) -> None:
+        if delivery.job.has_checkpoints:
+            in_background(self._restore, delivery)
+        else:
+            self._inbox.put(functools.partial(self._deliver, delivery))
+
+    def _restore(self, delivery: Delivery) -> None:
+        try:
+            _history.restore(delivery)
+        except Exception as error:
+            log.warning("cannot read the history of job %s: %s", delivery.job.id.hex(), error)
+            delivery.finish(Report(error=f"cannot read its history: {error}"))
+        else:
+            self._inbox.put(functools.partial(self._deliver, delivery))
+
+    def _deliver(self, delivery: Delivery) -> bool:
+        callback = self._callbacks.get(delivery.job.queue)
+        if callback and not delivery.is_settled:
+            return callback(delivery)
+        delivery.release()
+        return False
+
+    def _on_exit(self, intake: Intake, error: Exception | None) -> None:
+        def end_consumer() -> None:
+            self._intakes.discard(intake)
+            if intake is self._current:
+                self._current = None
+                if isinstance(error, RaftqError):
+                    raise rejection(error) from error
+                raise error or WorkerShutdown(0)  # after `raftq worker drain`
+
+        self._inbox.put(end_consumer, is_urgent=True)

@@ -1,0 +1,212 @@
+"""A raftq worker that runs nothing itself: it hands out deliveries, which are finished later."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+from .. import _core
+from .._core import HEARTBEAT, Job, RaftqError, Report, clock, heartbeat_body, report_body
+from .._core._frames import _unstarted_body
+from ._cluster import Cluster, in_background
+from ._messages import valid_name
+
+T = TypeVar("T")
+
+FOREVER_S = 10**9
+# How long a closing worker may take to deregister.
+LEAVE_S = 15.0
+
+
+class Delivery:
+    """One attempt at a job. Any thread may finish it, and only the first report counts."""
+
+    def __init__(self, intake: Intake, job: Job) -> None:
+        self.job, self.cluster, self._intake = job, intake.cluster, intake
+        self._lease_s = job._lease_ms / 1000
+        # The message to deliver, and whether an earlier attempt may have delivered it.
+        self.payload, self.is_redelivered = job.payload, job.attempt > 1
+        # Whether a lost worker had already acknowledged and started the task.
+        self.is_orphan = False
+        # Its progress: kombu has the message, Celery has called the pool, the task may be running.
+        self.is_delivered = self.is_in_pool = self.has_begun = False
+        self.is_cancelled = self.is_settled = False
+        # Called from another thread if the job is cancelled after `begin`.
+        self.on_cancel: Callable[[], object] = bool
+
+    def begin(self) -> bool:
+        """Returns whether the task may start. If not, the job is no longer this worker's."""
+        with self._intake._changed:
+            silence = clock() - self._intake._last_contact()
+            if self.job._is_withdrawn or silence >= self._lease_s / 2:
+                self.release()
+            self.has_begun = not self.is_settled
+            return self.has_begun
+
+    def finish(self, report: Report) -> None:
+        if self._claim():
+            self._send(report)
+
+    def finish_later(self, decide: Callable[[], Report]) -> None:
+        """Like `finish`, for a report that takes a request to work out."""
+        if self._claim():
+            in_background(lambda: self._send(decide()))
+
+    def release(self) -> None:
+        """Requeues the job without using up an attempt."""
+        if not self._claim():
+            return
+        if self.has_begun:
+            self._send(Report(error="its worker was stopped"), interrupted=True)
+        else:
+            self._intake.report(self.job, _unstarted_body(self.job.id, self.job.fence))
+
+    def release_unless_begun(self) -> None:
+        with self._intake._changed:
+            if not self.has_begun:
+                self.release()
+
+    def persist(self, request: Callable[[], T]) -> T:
+        """Repeats a request through an outage, for as long as the worker has the attempt."""
+        while True:
+            try:
+                return request()
+            except RaftqError as error:
+                if error.is_final() or self.job._is_dropped or self._intake._is_over:
+                    raise
+            self._intake.is_closed.wait(_core.WORKER_PAUSE_MAX)
+
+    def _claim(self) -> bool:
+        with self._intake._changed:
+            was_settled, self.is_settled = self.is_settled, True
+        return not was_settled
+
+    def _send(self, report: Report, **more: bool) -> None:
+        update = report_body(self.job.id, self.job.fence, report, self.job.keep_output)
+        self._intake.report(self.job, {**update, **more})
+
+    def _withdrawn(self, is_cancelled: bool) -> None:
+        """A task whose lease has expired keeps running, as it does with Celery's other brokers."""
+        self.release_unless_begun()
+        if not self.is_settled and (is_cancelled or self._status() == "cancelled"):
+            self.is_cancelled = True
+            self.on_cancel()
+
+    def _status(self) -> str:
+        try:
+            return str(self.cluster.client.get(self.job.id)["status"])
+        except RaftqError:
+            return "unknown"
+
+
+class _ThreadHeartbeats(_core.Heartbeats):
+    """Starts faster than a process, and suffices for a consumer that runs no tasks."""
+
+    def begin(self, worker: str) -> None:
+        self.worker = worker
+        in_background(_core.keep_beating, self.board, self._is_over.is_set, bool, self._on_ready)
+
+
+class Intake(_core.Worker):
+    """Receives the jobs of fixed queues. `on_delivery` is called under a lock, so it must be quick.
+
+    `on_exit` gets the error that ended the worker, or None if it was stopped or drained.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        hostname: str | None,
+        queues: Iterable[str],
+        slots: int,
+        on_delivery: Callable[[Delivery], None],
+        on_exit: Callable[[Intake, Exception | None], None],
+    ) -> None:
+        prefix = (hostname or "kombu").replace("@", ".")
+        name = valid_name(f"{prefix}-{os.urandom(4).hex()}")
+        super().__init__(cluster.settings.addrs, slots, name=name, grace=FOREVER_S)
+        if hostname is None:
+            self._beats = _ThreadHeartbeats(self._notify)
+        self._handlers = dict.fromkeys(queues, lambda _job: None)
+        self.cluster, self._on_delivery, self._on_exit = cluster, on_delivery, on_exit
+        self._deliveries: dict[int, Delivery] = {}  # by fence, until they are reported
+        self.is_closed = threading.Event()
+        in_background(self._serve)
+
+    def deliveries(self) -> list[Delivery]:
+        with self._changed:
+            return list(self._deliveries.values())
+
+    def has_assignment(self) -> bool:
+        """Whether it has received a job, or the cluster has one for it."""
+        body = _core.reserve_body(self.name, self._incarnation, 0, 1, 0)
+        return bool(self.cluster.worker_client.call(_core.RESERVE, body)["jobs"])
+
+    def drain(self) -> None:
+        """Takes no more jobs, and exits after the last report."""
+        if not self._stops:
+            self.stop()
+
+    def drain_now(self) -> None:
+        """Also waits until the leader knows, so that it does not refill the next free slot."""
+        self.drain()
+        if self._is_registered:
+            body = heartbeat_body(self.name, self._incarnation, True)
+            self.cluster.worker_client.call(HEARTBEAT, body, _core.TRY_SECONDS)
+
+    def close(self, patience_s: float) -> None:
+        """Gives back the unfinished jobs. Results get `patience_s` to reach the cluster."""
+        self.drain()
+        has_results = any(each.is_settled for each in self.deliveries()) or any(
+            update["fence"] not in self._confirming for update in list(self._reports)
+        )
+        for delivery in self.deliveries():
+            delivery.release()
+        self.is_closed.wait(patience_s if has_results else 0)
+        self.stop()
+        self.is_closed.wait(LEAVE_S)
+
+    def report(self, job: Job, update: _core.Map) -> None:
+        """The second half of `Worker._work`."""
+        with self._changed:
+            if job.fence in self._running and ("unstarted" in update or "interrupted" in update):
+                self._confirming.add(job.fence)
+            self._end(job, update)
+            if job.fence in self._stopping:
+                self._report_stop(job, b"")
+            del self._active[job.id], self._deliveries[job.fence]
+            if job in self._stuck:
+                self._stuck.discard(job)
+                self._assigned.extend(self._waiting.values())
+                self._waiting.clear()
+                self._wake_handler_thread()
+                self._changed.notify_all()
+
+    def _serve(self) -> None:
+        failure = None
+        try:
+            self.run()
+        except Exception as error:
+            failure = error
+        self.is_closed.set()
+        self._on_exit(self, failure)
+
+    def _wake_handler_thread(self) -> None:
+        while job := self._next_job():
+            self._start(job)
+            delivery = self._deliveries[job.fence] = Delivery(self, job)
+            # Only the cluster ends the attempt. If that was down, it adopts the attempt on return.
+            job._lease_ms = FOREVER_S * 1000
+            self._on_delivery(delivery)
+
+    def _interrupt(self, jobs: list[Job], reason: Callable[[Job], str]) -> None:
+        super()._interrupt(jobs, reason)
+        for job in jobs:
+            if job._is_withdrawn:
+                # A registered worker loses a job only by a cancel.
+                in_background(self._deliveries[job.fence]._withdrawn, self._is_registered)
+
+    def _check_stuck(self) -> None:
+        """Celery's time limits deal with tasks that do not end."""

@@ -1,0 +1,120 @@
+"""Submits messages as jobs, and counts and cancels the jobs of a queue."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from typing import Any
+
+from .._core import (
+    ALREADY_EXISTS,
+    LIST_JOBS_MAX,
+    NOT_FOUND,
+    SUBMIT_JOB,
+    RaftqError,
+    Refused,
+    submit_body,
+)
+from . import _retries
+from ._cluster import Cluster
+from ._messages import Envelope, check_size, encode, eta_ms, hashed_id, job_id, task_fields
+
+PRIORITY_MAX = 9
+# How often a job is retried after it has lost its process. Every other failure is final.
+CRASH_RETRIES = 2
+META_CHARS_MAX = 160
+
+
+def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
+    fields = task_fields(envelope)
+    payload = check_size(encode(envelope))
+    options = _options(cluster, envelope, fields)
+    # Stays the same when kombu repeats this call, so that the message is stored once.
+    spare_id = hashed_id(envelope["properties"]["raftq_nonce"], queue)
+
+    def submit_spare() -> None:
+        cluster.client.call(SUBMIT_JOB, submit_body(spare_id, queue, None, payload, options))
+
+    if _retries.save(cluster, queue, envelope, fields, payload, submit_spare):
+        return
+    own_id = job_id(fields["id"]) if fields else spare_id
+    if not _submit(cluster, submit_body(own_id, queue, None, payload, options)) and fields:
+        submit_spare()
+
+
+def _options(cluster: Cluster, envelope: Envelope, fields: dict[str, Any]) -> dict[str, Any]:
+    priority = min(max(int(envelope["properties"]["priority"]), 0), PRIORITY_MAX)
+    options: dict[str, Any] = {
+        "priority": PRIORITY_MAX - priority if cluster.settings.reverse_priority else priority,
+        "retries": CRASH_RETRIES,
+        "setup": {"lease": cluster.settings.lease_ms},
+    }
+    if fields:
+        meta = {
+            "task": fields["task"],
+            "celery_id": fields["id"],
+            "celery_group": fields.get("group") or fields.get("taskset"),
+        }
+        options["meta"] = {key: str(value)[:META_CHARS_MAX] for key, value in meta.items() if value}
+        if at_ms := eta_ms(fields):
+            options["at_ms"] = at_ms
+    return options
+
+
+def _submit(cluster: Cluster, body: dict[str, Any]) -> bool:
+    """Returns False if the id belongs to another message. Celery allows an id to be reused."""
+    try:
+        if cluster.client.call(SUBMIT_JOB, body)["created"]:
+            return True
+        # The cluster also remembers the id of a purged job for a while, without its payload.
+        return bool(cluster.client.get(body["id"])["body"] == body["body"])
+    except Refused as error:
+        if error.code in (ALREADY_EXISTS, NOT_FOUND):
+            return False
+        raise
+
+
+def counts(cluster: Cluster, queue: str) -> tuple[int, int]:
+    """Returns the number of jobs that could start now, and of all pending jobs."""
+    for each in cluster.client.queues():
+        if each["name"] == queue:
+            ready = 0 if each.get("paused_ms") else each["pending"] - each["held"]
+            return ready, each["pending"]
+    return 0, 0
+
+
+def purge(cluster: Cluster, queue: str) -> int:
+    """Cancels as many pending jobs as there are now, so that it ends under a steady load."""
+    _, pending = counts(cluster, queue)
+    total = 0
+    while total < pending:
+        jobs = cluster.client.list("pending", queue, limit=LIST_JOBS_MAX)
+        if not (count := _cancel(cluster, (job["id"] for job in jobs))):
+            break
+        total += count
+    return total
+
+
+def revoke(cluster: Cluster, task_ids: Iterable[object]) -> None:
+    """Cancels pending tasks, so that the revoke holds even if no worker hears of it.
+
+    A member of a group has to reach a worker, which counts it towards its chord.
+    """
+    jobs = cluster.client.wait(map(job_id, task_ids), timeout=0)
+    pending = [
+        each
+        for each, job in jobs.items()
+        if not isinstance(job, RaftqError) and job["status"] == "pending"
+        if (meta := job.get("options", {}).get("meta", {})).get("celery_id")
+        if "celery_group" not in meta
+    ]
+    _cancel(cluster, pending)
+
+
+def cancel_quietly(cluster: Cluster, job: bytes) -> None:
+    with contextlib.suppress(RaftqError):
+        cluster.client.cancel([job])
+
+
+def _cancel(cluster: Cluster, ids: Iterable[bytes]) -> int:
+    return sum(not isinstance(each, RaftqError) for each in cluster.client.cancel(ids).values())

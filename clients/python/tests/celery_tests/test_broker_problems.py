@@ -1,0 +1,148 @@
+"""The situations in which Celery on Redis or RabbitMQ loses or repeats a task."""
+
+import time
+import unittest
+
+from celery.exceptions import WorkerLostError
+from celery_support import DEADLINE_S, Shop, unique, until, value
+from raftq.celery import MessageTooLarge
+
+SHORT_LEASE_S = 6
+SHORT_LEASE = {"broker_transport_options": {"lease": SHORT_LEASE_S, "visibility_timeout": 1}}
+
+
+class Problems(unittest.TestCase):
+    def start(self, nodes=1, **settings):
+        shop = Shop(nodes, **settings)
+        self.addCleanup(shop.close)
+        return shop
+
+    def test_tasks_outlast_their_lease_and_an_outage_of_that_length(self):
+        """There is neither a visibility timeout nor a consumer timeout."""
+        shop = self.start(**SHORT_LEASE)
+        worker = shop.worker("-c", "3")
+        early, late, retrying = map(shop.begin, ("hold", "hold_late", "hold_then_retry"))
+        delayed = shop.send("note", "delayed", countdown=SHORT_LEASE_S + 1)
+        shop.kill()
+        shop.open(retrying.gate)  # It publishes during the outage.
+        time.sleep(SHORT_LEASE_S + 1)  # the length of the outage
+        shop.start_nodes()
+        self.assertEqual(value(retrying), "retried")
+        for result in (early, late):
+            shop.open(result.gate)
+            self.assertEqual(shop.ended(result, "completed")["attempt"], 1)
+            self.assertEqual(shop.runs(result.gate), 1)
+        shop.ended(delayed, "completed")
+        self.assertEqual(shop.runs("delayed"), 1)
+        self.assertTrue(shop.app.control.ping([worker.hostname], timeout=DEADLINE_S))
+
+    def test_killed_workers_tasks_return_or_fail_after_one_lease(self):
+        shop = self.start(**SHORT_LEASE)
+        worker = shop.worker()
+        early, late = shop.begin("hold"), shop.begin("hold_late")
+        prefetched = shop.send("note", "prefetched")
+        shop.wait_for_status(prefetched, "running")
+        shop.wait_for_start_record(early)
+        worker.kill()
+        shop.open(early.gate)
+        shop.open(late.gate)
+        shop.worker("-P", "threads")
+        self.assertEqual(value(late), late.gate)
+        self.assertRaises(WorkerLostError, value, early)
+        self.assertIn("WorkerLostError", shop.ended(early, "failed")["error"])
+        shop.ended(prefetched, "completed")
+        self.assertEqual(list(map(shop.runs, (early.gate, late.gate, "prefetched"))), [1, 2, 1])
+        shop.cli("dead", "retry", early.id)
+        shop.ended(early, "completed")
+
+    def test_task_that_kills_a_solo_worker_runs_once(self):
+        shop = self.start()
+        worker = shop.worker("-P", "solo")
+        result = shop.send("crash", "crash")
+        worker.exit_code()
+        shop.kill_worker(worker)
+        shop.worker("-P", "solo")
+        self.assertRaises(WorkerLostError, value, result)
+        self.assertEqual(shop.runs("crash"), 1)
+
+    def test_task_that_kills_its_process_does_not_loop(self):
+        shop = self.start(worker_lost_wait=0.1)
+        shop.worker()
+        early, late = shop.send("crash", "early"), shop.send("crash_late", "late")
+        for result in (early, late):
+            self.assertIn("WorkerLostError", shop.ended(result, "failed")["error"])
+            self.assertRaises(WorkerLostError, value, result)
+        self.assertEqual((shop.runs("early"), shop.runs("late")), (1, 3))
+
+    def test_leaders_that_freeze_and_die_lose_no_task(self):
+        shop = self.start(3)
+        shop.worker()
+        names, results = [], []
+
+        def send_some():
+            names.extend(batch := [unique("note") for _ in range(20)])
+            results.extend(shop.send("note", name) for name in batch)
+
+        for is_frozen_first in (True, False, False):
+            send_some()
+            leader = shop.leader()
+            if is_frozen_first:
+                shop.nodes[leader].freeze()
+                send_some()
+            shop.kill(leader)
+            send_some()
+            shop.start_nodes(leader)
+        for result in results:
+            shop.ended(result, "completed")
+        self.assertEqual(sorted(shop.all_runs()), sorted(names))
+
+    def test_revoke_and_priorities_hold_while_no_worker_runs(self):
+        shop = self.start()
+        revoked = shop.send("note", "revoked", task_id="not a UUID")
+        revoked.revoke()
+        cancelled = shop.send("note", "cancelled")
+        shop.cli("cancel", cancelled.id)
+        order = (3, 9, 0, 7, 1, 8, 2, 6, 4, 5)
+        results = [shop.send("note", str(each), priority=each) for each in order]
+        redis_like = shop.new_app(broker_transport_options={"reverse_priority": True})
+        results.append(redis_like.tasks["note"].apply_async(["last"], priority=9))
+        shop.worker("-P", "solo", "--prefetch-multiplier", "1")
+        for result in results:
+            shop.ended(result, "completed")
+        self.assertEqual(shop.all_runs(), [*"9876543210", "last"])
+        self.assertEqual(cancelled.state, "PENDING")
+
+    def test_distant_eta_stays_in_the_cluster(self):
+        shop = self.start()
+        worker = shop.worker("-P", "solo")
+        first = shop.send("total", [1], countdown=3600)
+        retried = shop.app.tasks["count_down"].delay(1, countdown=3600)
+        until(lambda: shop.job(retried)["attempt"] == 2, "the retry is scheduled")
+        inspect = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S)
+        self.assertEqual(inspect.scheduled(), {worker.hostname: []})
+        for result in (first, retried):
+            job = shop.job(result)
+            self.assertEqual(job["status"], "pending")
+            self.assertAlmostEqual(job["held_ms"] / 1000, time.time() + 3600, delta=600)
+            shop.cli("run-now", result.id)
+            self.assertEqual(value(result), 1)
+
+    def test_urgent_task_waits_only_behind_prefetched_ones(self):
+        shop = self.start()
+        shop.worker("-c", "1", "--prefetch-multiplier", "2")
+        running = shop.begin()
+        prefetched = shop.send("note", "prefetched")
+        shop.wait_for_status(prefetched, "running")
+        queued, _ = shop.send("note", "queued"), shop.send("note", "urgent", priority=9)
+        shop.open(running.gate)
+        shop.ended(queued, "completed")
+        self.assertEqual(shop.all_runs()[2:], ["prefetched", "urgent", "queued"])
+
+    def test_message_limit(self):
+        shop = self.start()
+        size = len(shop.job(shop.send("note", "x" * 10_000))["body"]["payload"])
+        largest = 10_000 + (1 << 20) - size
+        job = shop.job(shop.send("note", "x" * largest))
+        self.assertEqual(len(job["body"]["payload"]), 1 << 20)
+        with self.assertRaisesRegex(MessageTooLarge, "1048577 bytes.* limit is 1048576"):
+            shop.send("note", "x" * (largest + 1))

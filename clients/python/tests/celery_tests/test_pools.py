@@ -1,0 +1,182 @@
+"""What a task's job looks like, in each of Celery's pools."""
+
+import os
+import signal
+import unittest
+
+from celery import chord
+from celery.exceptions import TimeLimitExceeded
+from celery_support import DEADLINE_S, Shop, unique, until, value
+
+
+class EveryPool:
+    flags = ()
+
+    @classmethod
+    def setUpClass(cls):
+        cls.shop = Shop()
+        cls.addClassCleanup(cls.shop.close)
+        cls.worker = cls.shop.worker("-P", cls.pool, "-E", *cls.flags)
+
+    def test_task_is_a_job_with_its_id_and_name(self):
+        result = self.shop.send("total", [1, 2])
+        self.assertEqual(value(result), 3)
+        job = self.shop.ended(result, "completed")
+        self.assertEqual((job["options"]["meta"]["task"], job["stdout"]), ("total", b"3"))
+
+    def test_failure_shows_in_raftq_and_a_retry_there_runs_it(self):
+        shop, name = self.shop, unique("fail")
+        result = shop.send("fail_until_open", name)
+        job = shop.ended(result, "failed")
+        self.assertIn(b"Traceback (most recent call last)", job["stderr"])
+        why = r"ValueError: out of stock; in task fail_until_open at \S+celery_shop.py:\d+"
+        self.assertRegex(shop.cli("why", result.id), why)
+        self.assertEqual((result.state, shop.runs(name)), ("FAILURE", 1))
+        shop.open(name)
+        shop.cli("dead", "retry", result.id)
+        shop.ended(result, "completed")
+        self.assertEqual(shop.app.AsyncResult(result.id).backend.get_state(result.id), "SUCCESS")
+
+    def test_retries_are_attempts_of_one_job(self):
+        result = self.shop.send("count_down", 4)
+        self.assertEqual(value(result), 4)
+        job = self.shop.ended(result, "completed")
+        errors = [each["error"].partition(";")[0] for each in job["past"]]
+        self.assertEqual(errors, [f"KeyError: {left}" for left in (4, 3, 2, 1)])
+        self.assertEqual(len(self.shop.client.list(meta={"celery_id": result.id})), 1)
+
+    def test_chord(self):
+        total = self.shop.app.tasks["total"]
+        self.assertEqual(value(chord([total.s([n, n]) for n in range(5)])(total.s())), 20)
+
+    def test_requeue_delivers_again(self):
+        self.assertEqual(value(self.shop.send("requeue_once")), "redelivered")
+
+    def test_task_over_its_rate_limit_waits_and_others_pass(self):
+        shop, name = self.shop, unique("limited")
+        first, second = shop.send("limited", name), shop.send("limited", name)
+        shop.ended(first, "completed")
+        self.assertEqual(value(shop.send("total", [1])), 1)
+        shop.wait_for_status(second, "running")
+        shop.cli("cancel", second.id)
+        self.assertEqual(shop.runs(name), 1)
+
+    def test_remote_control_and_events(self):
+        app, events = self.shop.app, []
+        pong = app.control.ping([self.worker.hostname], timeout=DEADLINE_S)
+        self.assertEqual(pong, [{self.worker.hostname: {"ok": "pong"}}])
+        with app.connection() as connection:
+            receiver = app.events.Receiver(connection, handlers={"*": events.append})
+            with receiver.consumer_context() as (draining, _, _):
+                result = self.shop.send("total", [7])
+
+                def types():
+                    draining.drain_events(timeout=DEADLINE_S)
+                    return [it["type"] for it in events if it.get("uuid") == result.id]
+
+                until(lambda: "task-succeeded" in types(), "the task's last event")
+        seen = [it["type"] for it in events if it.get("uuid") == result.id]
+        self.assertEqual(seen, ["task-received", "task-started", "task-succeeded"])
+
+
+class StoppingPool(EveryPool):
+    """The pools that can stop a running task."""
+
+    def test_cancel_stops_the_task_and_a_retry_runs_it(self):
+        shop = self.shop
+        result = shop.begin()
+        shop.wait_for_start_record(result)
+        shop.cli("cancel", result.id)
+        until(lambda: shop.app.backend.get_state(result.id) == "REVOKED", "Celery knows")
+        shop.cli("dead", "retry", "--cancelled", result.id)
+        until(lambda: shop.runs(result.gate) == 2, "the second run")
+        shop.open(result.gate)
+        shop.ended(result, "completed")
+        self.assertEqual(shop.runs(f"{result.gate} ended"), 1)
+
+    def test_terminate_cancels_the_job(self):
+        result = self.shop.begin("hold_late")
+        inspect = self.shop.app.control.inspect([self.worker.hostname], timeout=DEADLINE_S)
+        until(lambda: inspect.active()[self.worker.hostname], "the task is active")
+        result.revoke(terminate=True)
+        self.shop.ended(result, "cancelled")
+
+    def test_time_limit_fails_the_job(self):
+        result = self.shop.send("hold", unique("slow"), time_limit=0.2)
+        self.assertIn("TimeLimitExceeded", self.shop.ended(result, "failed")["error"])
+        self.assertRaises(TimeLimitExceeded, value, result)
+
+
+class Prefork(StoppingPool, unittest.TestCase):
+    pool, flags = "prefork", ("--max-tasks-per-child", "3")
+
+
+class Gevent(StoppingPool, unittest.TestCase):
+    pool = "gevent"
+
+
+class Threads(EveryPool, unittest.TestCase):
+    pool = "threads"
+
+    def test_system_exit_fails_the_job(self):
+        self.assertIn(
+            "WorkerLostError", self.shop.ended(self.shop.send("leave"), "failed")["error"]
+        )
+
+    def test_cancelled_task_is_not_retried(self):
+        result = self.shop.begin("hold_then_retry")
+        self.shop.cli("cancel", result.id)
+        self.worker.wait_for_log("this pool cannot stop a task")
+        self.shop.open(result.gate)
+        self.worker.wait_for_log(f"task {result.id} is not retried")
+        self.assertEqual(len(self.shop.client.list(meta={"celery_id": result.id})), 1)
+
+
+class Solo(EveryPool, unittest.TestCase):
+    pool = "solo"
+
+
+class Shutdown(unittest.TestCase):
+    def setUp(self):
+        self.shop = Shop()
+        self.addCleanup(self.shop.close)
+
+    def test_warm_finishes_running_tasks_and_returns_prefetched_ones(self):
+        shop = self.shop
+        for pool in ("prefork", "threads", "gevent", "solo"):
+            with self.subTest(pool):
+                worker = shop.worker("-P", pool, "-c", "1")
+                running, name = shop.begin("hold_late"), unique("prefetched")
+                waiting = [shop.send("note", name) for _ in range(3)]
+                shop.wait_for_status(waiting[-1], "running")
+                signal_main_process(worker, signal.SIGTERM)
+                worker.wait_for_log("Warm shutdown")
+                if pool in ("prefork", "threads"):  # The loop of the others waits for the task.
+                    shop.wait_for_status(waiting[-1], "pending")
+                shop.open(running.gate)
+                self.assertEqual(worker.exit_code(), 0)
+                shop.ended(running, "completed")
+                statuses = [shop.job(each)["status"] for each in waiting]
+                self.assertEqual(statuses.count("completed"), shop.runs(name))
+                self.assertEqual(statuses.count("pending"), 3 - shop.runs(name))
+                self.assertEqual(shop.app.control.purge(), 3 - shop.runs(name))
+
+    def test_cold_requeues_only_tasks_with_acks_late(self):
+        shop = self.shop
+        worker = shop.worker()
+        early, late = shop.begin("hold"), shop.begin("hold_late")
+        inspect = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S)
+        until(lambda: len(inspect.active()[worker.hostname]) == 2, "both tasks are active")
+        signal_main_process(worker, signal.SIGQUIT)
+        worker.exit_code()
+        self.assertIn("cold shutdown", shop.ended(early, "failed")["error"])
+        self.assertEqual((shop.job(late)["status"], shop.job(late)["attempt"]), ("pending", 1))
+
+    def test_drain_stops_the_worker(self):
+        worker = self.shop.worker("-P", "solo")
+        self.shop.cli("worker", "drain", self.shop.registered(worker)[0]["id"])
+        self.assertEqual(worker.exit_code(), 0)
+
+
+def signal_main_process(worker, number):
+    os.kill(worker.pid, number)

@@ -1,0 +1,288 @@
+"""Routing, messages, broadcasts, credentials and settings."""
+
+import os
+import sys
+import unittest
+from unittest import mock
+
+import kombu
+from celery import group
+from celery.exceptions import ImproperlyConfigured
+from celery.utils import worker_direct
+from celery.worker.request import Request
+from celery_support import DEADLINE_S, Shop, support, unique, until, value
+from kombu.exceptions import OperationalError
+from raftq import Client, _core
+from raftq.celery import _bootstep
+from raftq.celery._routing import Binding
+
+
+class WithWorker(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.shop = Shop(worker_direct=True)
+        cls.addClassCleanup(cls.shop.close)
+        cls.worker = cls.shop.worker()
+
+    def control(self, command, *args):
+        method = getattr(self.shop.app.control, command)
+        (reply,) = method(*args, destination=[self.worker.hostname], reply=True, timeout=DEADLINE_S)
+        self.assertIn("ok", reply[self.worker.hostname])
+
+    def test_publisher_needs_no_knowledge_of_the_bindings(self):
+        app = self.shop.new_app(task_queues=None)
+        result = app.send_task("total", [[1]], exchange="media", routing_key="video.hd.new")
+        self.assertEqual(self.shop.ended(result, "completed")["queue"], "videos")
+        with self.assertRaisesRegex(OperationalError, "no queue is bound to exchange 'media'"):
+            app.send_task("total", [[1]], exchange="media", routing_key="audio.new")
+
+    def test_queue_names_that_raftq_rejects_are_mapped(self):
+        for queue in ("a queue: with/odd@characters" * 3, worker_direct(self.worker.hostname)):
+            self.assertEqual(value(self.shop.send("total", [2], queue=queue)), 2)
+
+    def test_broadcast_task_reaches_every_worker(self):
+        second, name = self.shop.worker("-P", "solo"), unique("broadcast")
+        self.shop.send("note", name, queue="everyone")
+        until(lambda: self.shop.runs(name) == 2, "both workers run it")
+        self.assertEqual(second.stop(), 0)
+
+    def test_revoked_group_member_reaches_a_worker(self):
+        shop = self.shop
+        (member,) = group(shop.app.tasks["note"].s("member").set(queue="later"))().results
+        member.revoke()
+        inspect = shop.app.control.inspect([self.worker.hostname], timeout=DEADLINE_S)
+        until(lambda: member.id in inspect.revoked()[self.worker.hostname], "the revoke arrives")
+        self.assertEqual(shop.job(member)["status"], "pending")
+        self.control("add_consumer", "later")
+        shop.ended(member, "cancelled")
+        self.assertEqual(shop.runs("member"), 0)
+
+    def test_running_task_survives_changes_of_queues_and_processes(self):
+        shop = self.shop
+        self.control("add_consumer", "extra")
+        running = shop.begin("hold_late", queue="extra")
+        self.control("cancel_consumer", "extra")
+        self.control("pool_grow", 1)
+        until(lambda: any(it["slots"] == 12 for it in shop.registered(self.worker)), "more slots")
+        left = shop.send("total", [1], queue="extra")
+        self.assertEqual(value(shop.send("total", [2])), 2)
+        shop.open(running.gate)
+        self.assertEqual(shop.ended(running, "completed")["attempt"], 1)
+        self.assertEqual((shop.runs(running.gate), shop.job(left)["status"]), (1, "pending"))
+
+    def test_reused_id_runs_again(self):
+        name = unique("twice")
+        first = self.shop.send("note", name)
+        self.shop.ended(first, "completed")
+        self.shop.send("note", name, task_id=first.id)
+        until(lambda: self.shop.runs(name) == 2, "the second run")
+        self.shop.client.purge([self.shop.job(first)["id"]])
+        self.shop.send("note", name, task_id=first.id)
+        until(lambda: self.shop.runs(name) == 3, "the third run")
+
+    def test_repeated_publish_stores_one_job(self):
+        call, lost = Client.call, []
+
+        def lose_first_response(client, kind, *args):
+            response = call(client, kind, *args)
+            if kind == _core.SUBMIT_JOB and not lost:
+                lost.append(response)
+                raise _core.OutcomeUnknown("lost", unknown=True)
+            return response
+
+        with mock.patch.object(Client, "call", lose_first_response):
+            result = self.shop.send("total", [1])
+        self.assertEqual(len(lost), 1)
+        self.assertEqual(len(self.shop.client.list(meta={"celery_id": result.id})), 1)
+
+    def test_retry_that_cannot_stay_in_its_job_gets_a_new_one(self):
+        count_down = self.shop.app.tasks["count_down"]
+        for options in ({"queue": "videos"}, {"priority": 7}, {"headers": {"x": "x" * 70_000}}):
+            result = count_down.delay(1, **options)
+            self.assertEqual(value(result), 1)
+            self.assertEqual(
+                self.shop.ended(result, "completed")["stdout"], b"retried as a new job"
+            )
+        name = unique("again")
+        self.shop.send("retry_and_succeed", name)
+        until(lambda: self.shop.runs(name) == 2, "the retry of a task that succeeded")
+
+    def test_serializers_compression_and_protocol_1(self):
+        for options in ({"serializer": "pickle"}, {"compression": "zlib"}):
+            self.assertEqual(value(self.shop.send("count_down", 1, **options)), 1)
+        self.shop.ended(self.shop.send("note", "é\U0001f600"), "completed")
+        result = self.shop.new_app(task_protocol=1).tasks["total"].delay([4])
+        self.assertEqual(self.shop.ended(result, "completed")["options"]["meta"]["task"], "total")
+
+    def test_messages_that_cannot_run_fail_their_jobs(self):
+        shop = self.shop
+        for result, error in (
+            (shop.app.send_task("unknown"), "NotRegistered: unknown"),
+            (shop.send("total", [1], expires=-1), "expired"),
+            (shop.send("total", [1], serializer="msgpack"), "ContentDisallowed"),
+        ):
+            self.assertIn(error, shop.ended(result, "failed")["error"])
+        job = shop.client.submit(payload=b"[1]", queue="celery")
+        self.assertIn("not a kombu message", shop.client.wait([job], DEADLINE_S)[job]["error"])
+
+    def test_forked_child_publishes_and_leaves_the_parent_connected(self):
+        with self.shop.app.connection() as connection:
+            queue = connection.SimpleQueue(unique("forked"))
+            queue.put(1)
+            message = queue.get(timeout=DEADLINE_S)
+            if not (child := os.fork()):
+                try:
+                    queue.put(2)
+                    connection.close()
+                finally:
+                    os._exit(0)
+            os.waitpid(child, 0)
+            self.assertEqual(queue.get(timeout=DEADLINE_S).payload, 2)
+            self.assertEqual(queue.qsize(), 0)
+            message.ack()
+
+    def test_plain_messages_are_acknowledged_or_return(self):
+        name = unique("plain")
+        with self.shop.app.connection() as connection:
+            queue = connection.SimpleQueue(name)
+            for number in range(3):
+                queue.put(number)
+            queue.get_nowait().ack()
+            self.assertEqual(queue.get_nowait().payload, 1)
+        with self.shop.app.connection() as connection:
+            queue = connection.SimpleQueue(name, no_ack=True)
+            self.assertEqual([queue.get_nowait().payload for _ in range(2)], [1, 2])
+            self.assertRaises(queue.Empty, queue.get_nowait)
+
+    def test_beat(self):
+        name = unique("beat")
+        schedule = {"beat_schedule": {name: {"task": "note", "schedule": 0.1, "args": [name]}}}
+        beat = self.shop.spawn_celery(
+            name, "beat", "-s", self.shop.folder / name, settings=schedule
+        )
+        until(lambda: self.shop.runs(name) >= 2, "two periodic runs")
+        beat.kill()
+
+
+class Separate(unittest.TestCase):
+    def start(self, **settings):
+        shop = Shop(**settings)
+        self.addCleanup(shop.close)
+        return shop
+
+    def test_new_worker_learns_the_revoked_ids(self):
+        shop = self.start()
+        first = shop.worker("-P", "solo")
+        shop.app.control.revoke("an id", [first.hostname], reply=True, timeout=DEADLINE_S)
+
+        def has_learned():  # Celery waits for the other workers for only a second.
+            second = shop.worker("-P", "solo", mingle=True)
+            inspect = shop.app.control.inspect([second.hostname], timeout=DEADLINE_S)
+            return "an id" in inspect.revoked()[second.hostname]
+
+        until(has_learned, "a new worker knows the id")
+
+    def test_rpc_result_backend(self):
+        shop = self.start(result_backend="rpc://")
+        shop.worker()
+        result = shop.send("total", [5])
+        self.addCleanup(shop.app.backend.result_consumer.stop)
+        self.assertEqual(value(result), 5)
+
+    def test_broadcasts_do_not_displace_finished_jobs(self):
+        shop = self.start()
+        result = shop.send("total", [1])
+        shop.cli("cancel", result.id)
+        with shop.app.events.default_dispatcher() as dispatcher:
+            for _ in range(60):
+                dispatcher.send("worker-heartbeat")
+
+        def kept():
+            return len(shop.client.list("cancelled", "celery.events"))
+
+        until(lambda: kept() == 20, "the events are purged")
+        self.assertEqual(shop.job(result)["status"], "cancelled")
+
+    def test_tokens_and_tls(self):
+        shop = self.start()
+        tls = shop.folder / "tls"
+        shop.cli("cert", "init", tls, "--peers", f"1={shop.addr(1)}")
+        for installed in (shop.folder / "raftq").iterdir():  # They would make every child an admin.
+            installed.unlink()
+        admin, submitter = shop.token("admin"), shop.token("submitter", "celery", "celery.*")
+        shop.env.update(RAFTQ_TOKEN=admin, RAFTQ_CA=str(tls / "ca.crt"))
+        shop.flags = ["--tls", tls, "--require-token"]
+        shop.kill()
+        shop.start_nodes()
+        shop.client = shop.enter_context(Client(shop.addrs, token=admin))
+        shop.enter_context(mock.patch.dict(os.environ, RAFTQ_CA=shop.env["RAFTQ_CA"]))
+        with self.assertRaisesRegex(OperationalError, "UNAUTHENTICATED"):
+            shop.send("total", [1])
+
+        shop.settings.update(task_queues=None)
+        env = {"RAFTQ_TOKEN": shop.token("worker", "celery")}
+        lacking = shop.spawn_celery("lacking", "worker", "-P", "solo", **env)
+        self.assertEqual(lacking.exit_code(), 1)
+        self.assertIn("a submitter's token in the broker URL", lacking.log())
+
+        shop.settings.update(url=f"raftq://:{submitter}@{shop.addr(1)}")
+        shop.app = shop.new_app()
+        worker = shop.worker("--max-tasks-per-child", "1", mingle=True, **env)
+        worker.wait_for_log("python -m raftq.celery apply")
+        result = shop.send("count_down", 2)
+        self.assertEqual((value(result), shop.ended(result, "completed")["attempt"]), (2, 3))
+        self.assertTrue(shop.app.control.ping([worker.hostname], timeout=DEADLINE_S))
+        self.assertNotIn(submitter, worker.log())
+
+        apply = [sys.executable, "-m", "raftq.celery", "apply"]
+        self.assertIn("PERMISSION_DENIED", shop.run(*apply, shop.settings["url"], code=1))
+        shop.run(*apply, shop.url)
+        self.assertEqual(sum(bool(queue.get("retain")) for queue in shop.client.queues()), 3)
+
+    def test_unreachable_cluster_is_an_operational_error(self):
+        first, second = support.free_ports(2)
+        url = f"raftq://127.0.0.1:{first};raftq://127.0.0.1:{second}"
+        with kombu.Connection(url, transport="raftq.celery:Transport", connect_timeout=0.1) as it:
+            with self.assertRaisesRegex(OperationalError, "UNAVAILABLE"):
+                it.ensure_connection(max_retries=2, interval_start=0)
+
+
+class Settings(unittest.TestCase):
+    def uri(self, url, **options):
+        return kombu.Connection(url, transport="raftq.celery:Transport", **options).as_uri()
+
+    def test_url_lists_every_node_and_hides_the_token(self):
+        shown = self.uri("raftq://:secret@a;raftq://[::1]:2/")
+        self.assertEqual(shown, "raftq://:**@a:7101;raftq://:**@[::1]:2")
+
+    def test_invalid_settings_are_rejected(self):
+        urls = "raftq://a:1,b:2 raftq://a/1 raftq:// raftq://a?x=1 redis://a raftq://secret@a"
+        for url in [*urls.split(), "raftq://:secret@a;raftq://:other@b"]:
+            with self.assertRaisesRegex(ValueError, "^invalid broker URL(?!.*secret)", msg=url):
+                self.uri(url)
+        for lease in ("auto", 1, "soon"):
+            with self.assertRaisesRegex(ValueError, "invalid lease"):
+                self.uri("raftq://a", transport_options={"lease": lease})
+        with self.assertRaisesRegex(ValueError, "RAFTQ_CA"):
+            self.uri("raftq://a", ssl=True)
+
+    def test_unsupported_celery_is_rejected(self):
+        _bootstep.check_celery()
+        with mock.patch("celery.VERSION", (5, 5, 3)):
+            self.assertRaises(ImproperlyConfigured, _bootstep.check_celery)
+        with mock.patch.object(Request, "on_timeout", None):
+            self.assertRaisesRegex(ImproperlyConfigured, "on_timeout", _bootstep.check_celery)
+
+    def test_topic_patterns(self):
+        keys = ["a", "a.b", "a.b.c", "ab", "b.a", "a+"]
+        for pattern, matching in {
+            "#": keys,
+            "a.#": ["a", "a.b", "a.b.c"],
+            "a.*": ["a.b"],
+            "#.a": ["a", "b.a"],
+            "a.#.c": ["a.b.c"],
+            "a+": ["a+"],
+        }.items():
+            self.assertEqual(
+                list(filter(Binding("", "topic", pattern, "").matches, keys)), matching
+            )
