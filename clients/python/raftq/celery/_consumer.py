@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from celery.exceptions import WorkerShutdown
 
-from .._core import WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, RaftqError, Report, log
+from .._core import TRY_SECONDS, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, RaftqError, Report, log
 from . import _history, _jobs
 from ._cluster import Cluster, in_background, rejection
 from ._inbox import Inbox
@@ -58,6 +58,9 @@ class JobConsumer:
 
     def get(self, queue: str) -> Delivery | None:
         """Takes one job, if any is ready."""
+        for previous in list(self._intakes):
+            if previous is not self._current and not previous.deliveries():
+                previous.is_closed.wait(TRY_SECONDS)  # It may be requeuing a job.
         if not _jobs.counts(self._cluster, queue)[0]:
             return None
         arrived: queues.Queue[Delivery | Exception | None] = queues.Queue()

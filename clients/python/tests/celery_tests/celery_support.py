@@ -64,9 +64,8 @@ class Shop(support.Cluster):
         prefix = worker.hostname.replace("@", ".")
         return [each for each in self.client.workers() if each["id"].startswith(prefix)]
 
-    def kill_worker(self, worker):
-        """Kills the worker and its children, and skips the wait for their leases."""
-        worker.kill()
+    def forget(self, worker):
+        """Skips the wait for the leases of a dead or frozen worker."""
         for each in self.registered(worker):
             forget = ("worker", "forget", each["id"])
             until(lambda words=forget: self.call(*words).returncode == 0, "the worker is lost")

@@ -147,6 +147,7 @@ class WithWorker(unittest.TestCase):
             queue = connection.SimpleQueue(name)
             for number in range(3):
                 queue.put(number)
+            queue.get_nowait().requeue()
             queue.get_nowait().ack()
             self.assertEqual(queue.get_nowait().payload, 1)
         with self.shop.app.connection() as connection:
