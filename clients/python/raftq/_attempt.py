@@ -268,8 +268,8 @@ def failure(
     text = _excerpt(str(error)) if type(error) is Final and str(error) else error_text(error)
     if len(leaves) > 1:
         text = f"{error_text(raised)}; the first{' final one' if finals else ''}: {text}"
-    traceback = failed_step_line(error) + _traceback(raised)
-    return Outcome(error=text, final=bool(finals), traceback=traceback)
+    trace = failed_step_line(error) + _traceback(raised)
+    return Outcome(error=text, final=bool(finals), traceback=trace)
 
 
 def _leaves(error: Any) -> list[Any]:
