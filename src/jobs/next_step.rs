@@ -29,6 +29,10 @@ pub enum NextStep {
     Interrupted,
     /// The attempt never started, so the job is released even if it runs at most once.
     Unstarted,
+    /// Like `RetryAfter`, but the retry uses an attempt. The job fails if it has none left.
+    CountedRetryAfter(u64),
+    /// Like `HoldGroup`, but the retry uses an attempt.
+    CountedHoldGroup(u64),
 }
 
 impl NextStep {
@@ -58,6 +62,26 @@ impl NextStep {
         }
     }
 
+    /// Adds the key `counts` of a report to the result of [`NextStep::from_keys`].
+    pub(crate) fn counted_if(self, counts: bool) -> Result<Self, String> {
+        match (self, counts) {
+            (_, false) => Ok(self),
+            (Self::RetryAfter(ms), true) => Ok(Self::CountedRetryAfter(ms)),
+            (Self::HoldGroup(ms), true) => Ok(Self::CountedHoldGroup(ms)),
+            _ => Err("`counts` needs a duration: set `retry_after_ms`".into()),
+        }
+    }
+
+    /// Returns whether this is a delay that uses an attempt.
+    pub(crate) fn is_counted(self) -> bool {
+        matches!(self, Self::CountedRetryAfter(_) | Self::CountedHoldGroup(_))
+    }
+
+    /// Returns whether the delay also applies to the other jobs of the group.
+    pub(crate) fn holds_group(self) -> bool {
+        matches!(self, Self::HoldGroup(_) | Self::CountedHoldGroup(_))
+    }
+
     /// Adds the keys `interrupted` and `unstarted` of a report to the result of
     /// [`NextStep::from_keys`].
     pub(crate) fn or_released(self, interrupted: bool, unstarted: bool) -> Result<Self, String> {
@@ -79,14 +103,17 @@ impl NextStep {
 
     /// The inverse of [`NextStep::from_keys`].
     pub(crate) fn keys(self) -> (bool, Option<u64>, bool) {
-        (self == Self::Final, self.retry_after_ms(), matches!(self, Self::HoldGroup(_)))
+        (self == Self::Final, self.retry_after_ms(), self.holds_group())
     }
 
     /// Returns the requested delay in milliseconds, if any.
     #[must_use]
     pub fn retry_after_ms(self) -> Option<u64> {
         match self {
-            Self::RetryAfter(ms) | Self::HoldGroup(ms) => Some(ms),
+            Self::RetryAfter(ms)
+            | Self::HoldGroup(ms)
+            | Self::CountedRetryAfter(ms)
+            | Self::CountedHoldGroup(ms) => Some(ms),
             Self::Usual | Self::Final | Self::Interrupted | Self::Unstarted => None,
         }
     }
@@ -118,6 +145,9 @@ impl AttemptReport {
     ///
     /// [`Command::ReportAttempts`]: crate::jobs::command::Command::ReportAttempts
     pub(crate) fn level_of(reports: &[Self]) -> Level {
+        if reports.iter().any(|report| report.next.is_counted()) {
+            return Level::PLACEMENT;
+        }
         match reports.iter().any(|report| report.next.is_release() || !report.usage.is_empty()) {
             true => Level::RESILIENCE,
             false => Level::GROUPS,
@@ -185,6 +215,15 @@ mod tests {
             ((false, None, true), "set `retry_after_ms`"),
         ] {
             assert!(NextStep::from_keys(keys.0, keys.1, keys.2).unwrap_err().contains(text));
+        }
+    }
+
+    #[test]
+    fn only_a_delay_can_count() {
+        assert_eq!(NextStep::HoldGroup(0).counted_if(true), Ok(NextStep::CountedHoldGroup(0)));
+        for next in [NextStep::Usual, NextStep::Final, NextStep::Interrupted] {
+            assert_eq!(next.counted_if(false), Ok(next));
+            assert!(next.counted_if(true).unwrap_err().contains("set `retry_after_ms`"));
         }
     }
 }

@@ -132,6 +132,8 @@ impl Constraints {
             NextStep::HoldGroup(ms) => fold.u8(3).u64(ms),
             NextStep::Interrupted => fold.u8(4),
             NextStep::Unstarted => fold.u8(5),
+            NextStep::CountedRetryAfter(ms) => fold.u8(6).u64(ms),
+            NextStep::CountedHoldGroup(ms) => fold.u8(7).u64(ms),
         };
         if is_suspect {
             fold.u8(b's').u8(u8::from(had_unclear_death));

@@ -493,6 +493,8 @@ struct UpdateBody {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     hold_group: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    counts: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     interrupted: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     unstarted: bool,
@@ -522,6 +524,7 @@ impl From<&StatusUpdate> for UpdateBody {
             is_final,
             retry_after_ms,
             hold_group,
+            counts: false,
             interrupted: false,
             unstarted: false,
             cpu_ms: None,
@@ -534,11 +537,12 @@ impl From<&StatusUpdate> for UpdateBody {
 impl From<&AttemptReport> for UpdateBody {
     fn from(report: &AttemptReport) -> Self {
         let (is_final, retry_after_ms, hold_group) = report.next.keys();
+        let counts = report.next.is_counted();
         let interrupted = report.next == NextStep::Interrupted;
         let unstarted = report.next == NextStep::Unstarted;
         let Usage { cpu_ms, peak_memory_bytes, output_bytes } = report.usage;
         let plain = Self { cpu_ms, peak_memory_bytes, output_bytes, ..Self::from(&report.update) };
-        Self { is_final, retry_after_ms, hold_group, interrupted, unstarted, ..plain }
+        Self { is_final, retry_after_ms, hold_group, counts, interrupted, unstarted, ..plain }
     }
 }
 
@@ -548,6 +552,7 @@ impl UpdateBody {
     fn checked(self, name: &'static str) -> Result<AttemptReport, WireError> {
         check_count(name, "bytes of output", self.output.len(), KEEP_OUTPUT_BYTES_MAX)?;
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
+            .and_then(|next| next.counted_if(self.counts))
             .and_then(|next| next.or_released(self.interrupted, self.unstarted))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;

@@ -342,6 +342,10 @@ impl Context {
         self.attempt()
     }
 
+    pub(super) fn cluster_counts_delays(&self) -> bool {
+        self.state.details.counts_delays
+    }
+
     pub(super) fn is_at_most_once(&self) -> bool {
         self.state.details.at_most_once
     }

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use crate::client::clock;
+use crate::client::worker::context::Context;
 use crate::client::worker::redaction::redact;
 use crate::jobs::next_step::NextStep;
 
@@ -42,14 +43,13 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub struct Failure {
     message: String,
     next: NextStep,
-    counts: bool,
 }
 
 impl Failure {
     /// Creates an ordinary failure. The job is retried if it has retries left.
     #[must_use]
     pub fn new(error: impl Into<BoxError>) -> Self {
-        Self { message: redact(&with_causes(&*error.into())), next: NextStep::Usual, counts: false }
+        Self { message: redact(&with_causes(&*error.into())), next: NextStep::Usual }
     }
 
     /// Fails the job now, even if it has retries left.
@@ -72,8 +72,10 @@ impl Failure {
         Self::delayed(delay, true, error)
     }
 
-    /// Limits a delayed retry by the job's `retries`: once they are used up, the job fails instead.
-    /// Every attempt since the last saved step counts, even one before a manual retry.
+    /// Makes a delayed retry use up one of the job's `retries`. If none is left, the job fails.
+    ///
+    /// Below cluster level 9, the job fails once it has had more attempts than `retries` since its
+    /// last saved step.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -81,12 +83,27 @@ impl Failure {
     /// ```
     #[must_use]
     pub fn counts(self) -> Self {
-        Self { counts: self.next.retry_after_ms().is_some(), ..self }
+        Self { next: self.next.counted_if(true).unwrap_or(self.next), ..self }
     }
 
-    /// Applies [`Failure::counts`]. The cluster cannot, because it treats every delay as free.
-    pub(super) fn in_attempt(self, attempt: u32, retries: u32) -> Self {
-        if self.counts && attempt > retries { Self { next: NextStep::Final, ..self } } else { self }
+    /// Applies [`Failure::counts`] to an attempt. Below level 9, the cluster treats every delay as
+    /// free, so the worker counts the attempts itself.
+    pub(super) fn in_attempt(self, job: &Context) -> Self {
+        let Some(ms) = self.next.retry_after_ms().filter(|_| self.next.is_counted()) else {
+            return self;
+        };
+        let next = if job.retries_left() == 0 {
+            NextStep::Final
+        } else if job.cluster_counts_delays() {
+            self.next
+        } else if job.attempts_without_progress() > job.retries() {
+            NextStep::Final
+        } else if self.next.holds_group() {
+            NextStep::HoldGroup(ms)
+        } else {
+            NextStep::RetryAfter(ms)
+        };
+        Self { next, ..self }
     }
 
     fn delayed(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {
@@ -130,6 +147,8 @@ fn with_causes(error: &(dyn Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::job::Job;
+    use crate::client::worker::test_attempt::TestAttempt;
 
     #[derive(Debug, thiserror::Error)]
     enum Nested {
@@ -137,6 +156,17 @@ mod tests {
         Silent(#[source] BoxError),
         #[error("request failed: {0}")]
         Verbose(#[source] BoxError),
+    }
+
+    #[test]
+    fn an_older_cluster_gets_a_counted_delay_as_free_or_final() {
+        let failure = Failure::hold_group(Duration::from_millis(7), "busy").counts().counts();
+        assert_eq!(failure.next(), NextStep::CountedHoldGroup(7));
+        for (number, expected) in [(2, NextStep::HoldGroup(7)), (3, NextStep::Final)] {
+            let attempt = TestAttempt::new(Job::payload("mail", "").retries(2)).unwrap();
+            let attempt = attempt.attempt(number);
+            assert_eq!(failure.clone().in_attempt(&attempt.context()).next(), expected);
+        }
     }
 
     #[test]

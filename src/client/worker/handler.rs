@@ -112,7 +112,7 @@ pub(super) fn failed(failure: Failure) -> BoxFuture<'static, Ended> {
 }
 
 fn failure(error: impl HandlerError, context: &Context) -> Failure {
-    error.into_failure().in_attempt(context.attempts_without_progress(), context.retries())
+    error.into_failure().in_attempt(context)
 }
 
 /// An oversized result fails the attempt, because a partial result is worse than none.

@@ -128,6 +128,8 @@ details! {
     resources: Resources = Resources::NONE, "Resources::is_empty";
     /// The job has saved steps or cursors. Otherwise its worker need not read them.
     has_checkpoints: bool = false, "std::ops::Not::not";
+    /// The job has retries, and the cluster accepts a delay that uses one of them.
+    counts_delays: bool = false, "std::ops::Not::not";
 }
 
 impl JobDetails {
@@ -151,6 +153,7 @@ impl JobDetails {
             slots: options.setup.as_ref().and_then(|setup| setup.slots),
             resources: Resources::NONE,
             has_checkpoints: false,
+            counts_delays: false,
         }
     }
 }

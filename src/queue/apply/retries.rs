@@ -50,7 +50,7 @@ impl Machine {
         let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
         let asks_for_later =
             delay_ms.is_some() || end.reported && end.exit_code == Some(EXIT_TRY_LATER);
-        let is_free = asks_for_later && put_off < RETRIES_MAX;
+        let is_free = asks_for_later && !next.is_counted() && put_off < RETRIES_MAX;
         let is_over = next == NextStep::Final
             || job.options().is_at_most_once()
             || !is_free && job.attempts_used() > job.options().retries;
@@ -58,7 +58,7 @@ impl Machine {
         let failed = failed.saturating_sub(job.constraints().timed_retries);
         let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));
         let held = Millis(self.now.0.saturating_add(pause));
-        if matches!(next, NextStep::HoldGroup(1..)) {
+        if next.holds_group() && pause > 0 {
             let (queue, group) = (job.queue.clone(), job.group().cloned());
             self.change_group(&queue, group.as_ref(), |group| group.hold(held));
         }

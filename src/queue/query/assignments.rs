@@ -6,7 +6,7 @@ use crate::jobs::job::Assignment;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::Whole;
-use crate::types::{Fence, Incarnation, WorkerId};
+use crate::types::{Fence, Incarnation, Level, WorkerId};
 
 impl Machine {
     /// Returns at most `max` of an incarnation's jobs, in fence order, starting above the fence
@@ -98,7 +98,10 @@ impl Machine {
             let Some(whole) = body(job) else { return (assignments, false) };
             let lease_ms = self.leases.get(job.id).map(|attempt| attempt.lease_ms);
             let clean = self.starts_clean;
-            assignments.push(job.granted_attempt(fence, whole, clean, lease_ms, resources).into());
+            let mut attempt = job.granted_attempt(fence, whole, clean, lease_ms, resources);
+            attempt.details.counts_delays =
+                attempt.details.retries > 0 && self.level >= Level::PLACEMENT;
+            assignments.push(attempt.into());
         }
         (assignments, true)
     }

@@ -393,3 +393,24 @@ async fn a_delay_that_counts_is_limited_by_the_retries() {
         assert_eq!((job.status, job.attempt), (Status::Failed, retries + 1));
     }
 }
+
+#[tokio::test]
+async fn counted_delays_and_errors_share_the_retries() {
+    let ((_cluster, client), events) = (start("rust-mixed-delays"), Events::default());
+    let _running = Running::start(worker(&client, &events, |job, _, events| async move {
+        events.add(&format!("{}:{}", job.attempt(), job.retries_left()));
+        let delay = Failure::retry_after(Duration::from_millis(1), "status 503");
+        Err(match job.attempt() {
+            1 | 2 => delay,
+            3 | 5 => delay.counts(),
+            _ => Failure::new("reset"),
+        })
+    }));
+    let id = submit(&client, job("").retries(3).backoff(Duration::ZERO, Duration::ZERO)).await;
+    let job = finished(&client, id).await;
+    assert_eq!((job.status, job.attempt), (Status::Failed, 6));
+    let mut seen = events.0.lock().unwrap().clone();
+    // An attempt repeats if its worker's lease expires.
+    seen.dedup();
+    assert_eq!(seen, ["1:3", "2:3", "3:3", "4:2", "5:1", "6:0"]);
+}

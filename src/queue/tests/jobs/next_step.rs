@@ -8,10 +8,10 @@ use crate::jobs::dependencies::JobIds;
 use crate::jobs::job::Status;
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX, UniqueUntil};
-use crate::queue::tests::builders::id;
-use crate::queue::tests::rig::NONE;
+use crate::queue::tests::builders::{id, worker};
+use crate::queue::tests::rig::{NONE, Rig};
 use crate::queue::tests::scheduler::groups::{rig, submit_to, with};
-use crate::types::{Fence, UniqueKey};
+use crate::types::{Fence, Incarnation, Level, UniqueKey};
 
 #[test]
 fn final_report_and_final_exit_code_skip_the_retries() {
@@ -47,6 +47,52 @@ fn retry_after_waits_exactly_uses_no_attempt_and_is_bounded() {
     assert_eq!((rig.start(), rig.status(2)), (vec![1], Status::Pending));
     rig.fail(1, NextStep::RetryAfter(0));
     assert_eq!(rig.status(1), Status::Failed);
+}
+
+#[test]
+fn counted_delays_and_errors_share_the_retries() {
+    let steps = [NextStep::Usual, NextStep::CountedRetryAfter(0), NextStep::RetryAfter(0)];
+    // Each sequence of four failures is a number in base 3.
+    for sequence in 0..81 {
+        let mut rig = Rig::at(Level::PLACEMENT).with_worker(1);
+        rig.submit(with(1, "", Options { retries: 2, backoff_ms: 0, ..Options::default() }));
+        let mut used = 0;
+        for next in [1, 3, 9, 27].map(|digit| steps[sequence / digit % 3]) {
+            assert_eq!(rig.start(), [1]);
+            rig.fail(1, next);
+            used += u32::from(next != NextStep::RetryAfter(0));
+            assert_eq!(rig.status(1) == Status::Failed, used > 2, "sequence {sequence}");
+            if used > 2 {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn counted_delay_is_exact_and_holds_its_group() {
+    let mut rig = Rig::restoring(Level::PLACEMENT).with_worker(1);
+    rig.submit(with(1, "a", Options { retries: 1, ..Options::default() }));
+    rig.submit(with(2, "a", Options::default()));
+    assert_eq!(rig.start(), [1]);
+    rig.fail(1, NextStep::CountedHoldGroup(5_000));
+    rig.pass(4_999);
+    assert_eq!(rig.start(), NONE);
+    rig.pass(1);
+    assert_eq!(rig.start(), [1]);
+    rig.fail(1, NextStep::CountedRetryAfter(5_000));
+    assert_eq!((rig.status(1), rig.start()), (Status::Failed, vec![2]));
+}
+
+#[test]
+fn assignments_offer_counted_delays_from_level_9() {
+    for (level, expected) in [(Level::RESILIENCE, false), (Level::PLACEMENT, true)] {
+        let mut rig = Rig::at(level).with_worker(1);
+        rig.submit(with(1, "", Options { retries: 1, ..Options::default() }));
+        assert_eq!(rig.start(), [1]);
+        let sent = rig.machine.assignments(&worker("w"), Incarnation(1), Fence(0), 1);
+        assert_eq!(sent[0].details().counts_delays, expected);
+    }
 }
 
 #[test]

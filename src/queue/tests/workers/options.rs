@@ -73,7 +73,10 @@ fn set_option(name: &str, options: &mut Options, actual: &mut Attempt) {
         "at_ms" => options.at_ms = Some(Millis(1500)),
         "ttl_ms" => options.ttl_ms = Some(60_000),
         "timeout_ms" => (options.timeout_ms, actual.timeout_ms) = (Some(700), Some(700)),
-        "retries" => (options.retries, details.retries, details.retries_left) = (3, 3, 3),
+        "retries" => {
+            (options.retries, details.retries, details.retries_left) = (3, 3, 3);
+            details.counts_delays = true;
+        }
         "backoff_ms" => options.backoff_ms = 5,
         "backoff_max_ms" => options.backoff_max_ms = 5000,
         "tags" => options.tags = tags(&["gpu"]),

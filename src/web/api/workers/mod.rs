@@ -251,6 +251,9 @@ struct AssignedShape {
     group: Option<GroupName>,
     retries: u32,
     retries_left: u32,
+    /// The job has retries, and the cluster accepts `counts` in its report.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    counts_delays: bool,
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     meta: Metadata,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -296,6 +299,7 @@ impl From<&Attempt> for AssignedShape {
             group: details.group.clone(),
             retries: details.retries,
             retries_left: details.retries_left,
+            counts_delays: details.counts_delays,
             meta: details.meta.clone(),
             keep_output: details.keep_output,
             cron: details.cron.as_ref().map(|cron| cron.name.clone()),
@@ -489,6 +493,9 @@ struct EndBody {
     /// Also delay the other jobs of the job's group. Requires `retry_after_ms`.
     #[serde(default)]
     hold_group: bool,
+    /// The retry uses an attempt. Requires `retry_after_ms`, and cluster level 9.
+    #[serde(default)]
+    counts: bool,
     /// The worker stopped the attempt, and `error` says why. The job is released.
     #[serde(default)]
     interrupted: bool,
@@ -501,6 +508,7 @@ impl EndBody {
     fn report(self) -> Result<AttemptReport, Refusal> {
         let retry_after_ms = self.retry_after_ms.map(|ms| ms.0);
         let next = NextStep::from_keys(self.is_final, retry_after_ms, self.hold_group);
+        let next = next.and_then(|next| next.counted_if(self.counts));
         let next = next.and_then(|next| next.or_released(self.interrupted, self.unstarted));
         let next = next.map_err(Refusal::invalid)?;
         let implied = match retry_after_ms {

@@ -958,6 +958,15 @@ fn next_step() -> impl Strategy<Value = NextStep> {
     ]
 }
 
+/// Unlike a note, a report can have a delay that counts.
+fn reported_next_step() -> impl Strategy<Value = NextStep> {
+    prop_oneof![
+        4 => next_step(),
+        1 => (0..=RETRY_AFTER_MS_MAX).prop_map(NextStep::CountedRetryAfter),
+        1 => (0..=RETRY_AFTER_MS_MAX).prop_map(NextStep::CountedHoldGroup),
+    ]
+}
+
 fn level_7_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::GetLimits),
@@ -994,7 +1003,7 @@ fn level_7_request() -> impl Strategy<Value = Request> {
         (job_id(), number(), next_step()).prop_map(|(job, fence, next)| {
             Request::NoteAttempt(AttemptNote::new(job, Fence(fence), Note::Next(next)))
         }),
-        vec((update(), next_step()), 1..4).prop_map(|reports| {
+        vec((update(), reported_next_step()), 1..4).prop_map(|reports| {
             let failed = reports.into_iter().map(|(mut update, next)| {
                 update.verdict.completed = false;
                 AttemptReport::new(update, next)
