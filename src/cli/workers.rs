@@ -127,22 +127,14 @@ impl Need {
     /// Returns a job's requirements. Returns `None` if the job is a command that any node can run.
     #[must_use]
     pub fn of(job: &NewJob) -> Option<Self> {
-        Some(Self::new(job)).filter(Self::is_special)
-    }
-
-    fn is_special(&self) -> bool {
-        self.payloads_of.is_some() || !self.tags.is_empty() || !self.size.is_plain()
-    }
-
-    /// Returns the requirements of any job.
-    pub(in crate::cli) fn new(job: &NewJob) -> Self {
         let payloads_of = match &job.body {
             Body::Payload(_) => Some(job.queue.clone()),
             Body::Command(_) => None,
         };
         let tags = job.options.as_ref().map(|options| options.tags.clone()).unwrap_or_default();
         let size = job.options.as_ref().map(|options| options.size()).unwrap_or_default();
-        Self { payloads_of, tags, queue: job.queue.clone(), size }
+        let is_special = payloads_of.is_some() || !tags.is_empty() || !size.is_plain();
+        is_special.then(|| Self { payloads_of, tags, queue: job.queue.clone(), size })
     }
 
     /// Returns a warning if no worker is large enough, or if the workers are kept for other jobs.
@@ -212,12 +204,17 @@ pub fn in_a_row(tags: &Tags) -> String {
 /// Warns about requirements that no worker meets. This is not an error, because a worker may start
 /// later.
 pub fn warn_unserved(needs: &BTreeSet<Need>, deadline: Deadline, session: &Session) {
+    if needs.is_empty() {
+        return;
+    }
     // A token that is limited to some queues cannot list the workers.
-    let list = || session.workers_within(deadline.left_at_most(LOOKUP_TIMEOUT));
-    let workers = needs.iter().any(Need::is_special).then(list).flatten();
+    let workers = session.workers_within(deadline.left_at_most(LOOKUP_TIMEOUT));
     let unmet = |need: &Need| workers.as_ref().and_then(|workers| need.unmet(workers));
-    for unmet in needs.iter().filter_map(|it| unmet(it).or_else(|| it.too_large(deadline, session)))
-    {
-        narrate(&format!("raftq: {unmet}"));
+    let warning = |need: &Need| unmet(need).or_else(|| need.too_large(deadline, session));
+    // The jobs of several queues may lack the same tag.
+    let mut warnings: Vec<String> = needs.iter().filter_map(warning).collect();
+    warnings.dedup();
+    for warning in warnings {
+        narrate(&format!("raftq: {warning}"));
     }
 }

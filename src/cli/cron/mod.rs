@@ -216,7 +216,7 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let id = JobId::default();
     let (queue, body, options) = (cron.queue.clone(), cron.body.clone(), cron.options.clone());
-    let needs = [Need::new(&NewJob { id, queue, body, options })].into_iter().collect_set();
+    let needs = Need::of(&NewJob { id, queue, body, options }).into_iter().collect_set();
     let placing = Placing { replace: args.replace, source: None };
     let added = session
         .add_cron(cron, placing)

@@ -300,7 +300,7 @@ impl<'a> Sender<'a> {
             self.waited.push(Waited { line: item.line, id });
         }
         if self.needs.len() < NEEDS_SHOWN_MAX {
-            self.needs.insert(Need::new(&item.job));
+            self.needs.extend(Need::of(&item.job));
         }
     }
 

@@ -241,7 +241,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     if let Some(fault) = fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
         return Err(Failure::usage(fault));
     }
-    let needs = [Need::new(&job)].into_iter().collect_set();
+    let needs = Need::of(&job).into_iter().collect_set();
     let submitted =
         session.submit(job.clone()).map_err(|failure| explain(failure, id, args, session))?;
     if submitted.id != id {

@@ -37,7 +37,8 @@ fn worker_runs_only_the_jobs_that_it_selects() {
         (&["--queue", "a"], "worker w runs only jobs that ask for its tags or resources"),
     ] {
         let (job, warning) = submit(&cluster, flags);
-        assert!(warning.contains(why), "{warning}");
+        // The submit of a plain command asks nothing about workers.
+        assert_eq!(warning.contains(why), flags.contains(&"--tag"), "{warning}");
         waiting.push((job, why));
     }
     let (job, warning) = submit(&cluster, &["--queue", "b", "--tag", "gpu"]);
