@@ -20,12 +20,12 @@ use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::{Candidate, Candidates, Demand};
 use crate::queue::scheduler::memory::Memory;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{JobId, WorkerId};
+use crate::types::{JobId, Millis, WorkerId};
 
 /// A job reserves no further worker while the attempts in its way are younger than this.
 pub(crate) const PATIENCE_MS: u64 = 5000;
 
-/// Maximum number of a worker's jobs that are checked for a wait.
+/// Maximum number of a worker's jobs that are checked for a wait, or for a detachment.
 const EXAMINED_MAX: usize = 64;
 
 /// Up to this many free workers are compared in every round. See [`Memory`] for larger clusters.
@@ -254,8 +254,16 @@ fn blocker_age_ms(machine: &Machine, candidate: &Candidate<'_>, size: &Size) -> 
         room.take(&job.size());
         !room.fits(size)
     });
-    let run = blocker.and_then(|job| job.run.as_ref());
-    run.map_or(0, |run| machine.now().since(machine.started_at(run)))
+    let started = blocker.and_then(|job| job.run.as_ref()).map(|run| machine.started_at(run));
+    let since = started.or_else(|| first_detachment(machine, candidate.worker));
+    since.map_or(0, |at| machine.now().since(at))
+}
+
+/// Returns since when detached attempts hold a part of a worker. Their leases may last for days.
+fn first_detachment(machine: &Machine, worker: &Worker) -> Option<Millis> {
+    let detached = machine.leases.detached_from(&worker.id, None).take(EXAMINED_MAX);
+    let sized = detached.filter(|job| machine.allocations().grant_of(*job).is_some());
+    sized.filter_map(|job| Some(machine.leases.detachment(job)?.at_ms)).min()
 }
 
 /// Returns what a reservation can collect on a worker. A job that waits for another job keeps what

@@ -45,13 +45,16 @@ pub(super) fn host(slots: u32, resources: Amounts<'_>) -> Host<'_> {
 pub(super) struct Fleet {
     pub(super) rig: Rig,
     pub(super) memory: Memory,
+    /// The process of the workers that register.
+    pub(super) process: ProcessId,
     last_job: u64,
 }
 
 impl Fleet {
     /// Creates a fleet that is checked and restored from a snapshot after each entry.
     pub(super) fn restoring() -> Self {
-        Self { rig: Rig::restoring(Level::PLACEMENT), memory: Memory::default(), last_job: 0 }
+        let (rig, process) = (Rig::restoring(Level::PLACEMENT), ProcessId([1; 16]));
+        Self { rig, memory: Memory::default(), process, last_job: 0 }
     }
 
     /// Creates a fleet whose cached skylines outlive the entries.
@@ -65,7 +68,7 @@ impl Fleet {
         let offer = |&(name, it): &(&str, u64)| (name.into(), Resource::Amount(amount(name, it)));
         let queues = host.queues.iter().map(|name| queue(name)).collect();
         let claim = ProcessClaim {
-            id: ProcessId([1; 16]),
+            id: self.process,
             kept: Vec::new(),
             resources: host.resources.iter().map(offer).collect(),
             selection: Selection { queues, dedicated: host.dedicated },

@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
+use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Status;
+use crate::jobs::lease::{Lease, ProcessId};
 use crate::jobs::options::Options;
 use crate::queue::apply::resources::SIZES_MAX;
 use crate::queue::scheduler::{PATIENCE_MS, Proposed, place_with};
@@ -96,6 +98,28 @@ fn large_job_starts_on_the_worker_that_can_empty() {
         assert!(seconds <= PATIENCE_MS / 1000 + 10, "{seconds} s beside {stuck} endless jobs");
         assert_eq!(fleet.worker_of(large), "w");
     }
+}
+
+#[test]
+fn detached_attempt_does_not_pin_the_reservation() {
+    let mut fleet = Fleet::unchecked();
+    let stuck = host(4, &[("mem", 1000)]);
+    fleet.register("stuck", &stuck);
+    let setup = Setup { lease: Some(Lease::Fixed(3_600_000)), ..(*mem(10).setup.unwrap()).clone() };
+    let leased = fleet.submit("q", Options { setup: setup.shared(), ..Options::default() });
+    assert_eq!(fleet.start(), [leased]);
+    // The host reboots, and the new process cannot tell whether the attempt has ended.
+    fleet.process = ProcessId([2; 16]);
+    fleet.register("stuck", &stuck);
+    assert_eq!(fleet.rig.machine.leases.detached_count(), 1);
+    fleet.register("w", &host(4, &[("mem", 1000), ("disk", 9)]));
+    let small = || ("q".into(), sized(1, &[("disk", 1), ("mem", 200)]));
+    fleet.submit_all((0..4).map(|_| small()));
+    let running = fleet.start();
+    let large = fleet.submit("q", mem(1000));
+    fleet.submit_all((0..200).map(|_| small()));
+    assert!(seconds_until_start(&mut fleet, large, running) <= PATIENCE_MS / 1000 + 10);
+    assert_eq!(fleet.worker_of(large), "w");
 }
 
 #[test]
