@@ -83,16 +83,25 @@ impl<'a> Pool<'a> {
     }
 
     fn start_search(&mut self, machine: &'a Machine, candidates: &mut Candidates<'a>) {
-        let hash = |point: &Point| Point::hashed(point.slots(), point.needs(self.demand.size));
-        let hashed: Vec<Point> = self.smallest.iter().map(hash).collect();
+        let hashed: Vec<Point> = self.smallest.iter().map(|it| hash(self.demand, it)).collect();
         let free = machine.registry.free_places();
-        let largest = free.skyline(&FreeRooms(machine));
-        let may_fit = largest.iter().any(|room| hashed.iter().any(|it| it.is_within(room)));
+        let may_fit = any_may_fit(machine, &hashed);
         let few = if may_fit { self.demand.few_workers(machine) } else { Some(Vec::new()) };
         let rest = if few.is_some() { Iter::over(&[]) } else { free.iter() };
         few.into_iter().flatten().for_each(|worker| self.consider(machine, worker, candidates));
         self.search = Some(Search { rest, hashed });
     }
+}
+
+/// Makes the point of a job comparable with the workers' rooms.
+fn hash(demand: Demand<'_>, point: &Point) -> Point {
+    Point::hashed(point.slots(), point.needs(demand.size))
+}
+
+/// Returns `false` if no free worker has room for any of these sized jobs.
+fn any_may_fit(machine: &Machine, hashed: &[Point]) -> bool {
+    let largest = machine.registry.free_places().skyline(&FreeRooms(machine));
+    largest.iter().any(|room| hashed.iter().any(|it| it.is_within(room)))
 }
 
 /// The free workers during one round.
@@ -202,6 +211,10 @@ impl<'a> Workers<'a> {
             let candidate = self.candidates.get(first.worker)?;
             let worker = candidate.worker;
             if !candidate.fits(demand, point) {
+                // One small job makes every worker a candidate for the large jobs of its pool.
+                if too_small.is_empty() && !any_may_fit(self.machine, &[hash(demand, point)]) {
+                    break;
+                }
                 too_small.extend(self.pools.get_mut(at)?.workers.pop());
             } else if self.reservations.may_exclude(candidate, demand, point) {
                 self.reservations.decide(&mut self.candidates, self.memory, Some(worker));

@@ -250,6 +250,22 @@ fn waiting_jobs_cost_nothing_each() {
 }
 
 #[test]
+fn small_job_passes_large_ones_without_a_search_of_all_workers() {
+    let steps = |workers: u64| {
+        let mut fleet = Fleet::unchecked();
+        (0..workers).for_each(|n| fleet.register(&format!("w{n}"), &host(4, &[("mem", 1000)])));
+        fleet.submit_all((0..500).map(|n| ("q".into(), mem(9000 - n))));
+        assert_eq!(fleet.start(), NONE);
+        fleet.submit("q", mem(100));
+        let before = step_counter::total();
+        assert_eq!(fleet.schedule().len(), 1);
+        step_counter::total() - before
+    };
+    let (few, many) = (steps(10), steps(400));
+    assert!(many <= few + 100, "{few} steps with few workers, and {many} with many");
+}
+
+#[test]
 fn job_that_fits_nowhere_starts_when_a_larger_worker_registers() {
     let mut fleet = Fleet::unchecked();
     fleet.register("a", &host(4, &[("mem", 1000)]));
