@@ -20,13 +20,18 @@ use crate::types::{JobId, Level};
 const PURGE_DEPENDENTS_MAX: usize = 64;
 
 impl Job {
+    fn was_retried_manually(&self) -> bool {
+        self.extra.as_ref().is_some_and(|extra| extra.forgiven > 0)
+    }
+
     /// Returns whether `input` has run, or is about to run, since this job last started.
     fn has_outdated_view_of(&self, input: &Self) -> bool {
         let Some(run) = &self.run else { return false };
         // Only a job that ignores its inputs can start while one of them is unfinished.
         let ignores_inputs = self.constraints().ignores_after;
-        // An array runs no attempt, so only its finish time shows that it was retried.
-        let compares_times = ignores_inputs || input.is_array();
+        // An array runs no attempt, so only its finish time shows when it was retried. The clock
+        // can step back, so times are compared only if necessary.
+        let compares_times = ignores_inputs || input.is_array() && input.was_retried_manually();
         input.fence() > Some(run.fence)
             || match &input.ending {
                 Some(ending) => compares_times && ending.finished_ms > run.started_ms,
@@ -99,8 +104,7 @@ impl Machine {
 
     /// Marks the dependents that could no longer tell that a purged job had run again.
     pub(in crate::queue) fn mark_dependents_of_purged(&mut self, purged: &Job) {
-        let was_retried = purged.extra.as_ref().is_some_and(|extra| extra.forgiven > 0);
-        if self.level < Level::PLACEMENT || !was_retried {
+        if self.level < Level::PLACEMENT || !purged.was_retried_manually() {
             return;
         }
         let is_stale =
