@@ -9,6 +9,7 @@ use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::PRIORITY_DEFAULT;
 use crate::types::JobId;
+use crate::web::pages::actions::jobs::with_stale_results;
 use crate::web::pages::actions::submit::redirect;
 use crate::web::pages::actions::{Outcome, required};
 use crate::web::query::Query;
@@ -33,7 +34,9 @@ pub(super) async fn perform(
         (false, true) => (Vec::new(), "unchanged"),
     };
     results.into_iter().collect::<Result<(), Refusal>>()?;
-    Ok(redirect(call, format!("Job {message}."), format!("jobs/{id}")).await)
+    let message = format!("Job {message}.");
+    let message = if is_retry { with_stale_results(call, &[id], message).await } else { message };
+    Ok(redirect(call, message, format!("jobs/{id}")).await)
 }
 
 /// Reads the fields that the user has edited, so that the form undoes no concurrent update. An
