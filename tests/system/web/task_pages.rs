@@ -287,6 +287,7 @@ fn newest_jobs_follow_the_order_of_submission() {
     let first = get(addr, "/jobs?limit=2").text();
     let older = links("/jobs", &first).into_iter().find(|link| link.contains("before=")).unwrap();
     assert_eq!(rows(addr, &older), ids[2..]);
+    assert!(first.contains("api/v1/jobs?by_submission=true"), "the copied request has this order");
 
     let listed = |args: &[&str]| -> Vec<String> {
         let list = cluster.ok(&[&["list", "--newest"], args].concat());

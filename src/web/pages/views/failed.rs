@@ -42,7 +42,7 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
                 (job_table::table(frame, &recent))
             }
         }
-        (Equivalent { terms, ..Equivalent::new("list --newest", "jobs") }.render(frame))
+        (Equivalent { terms, ..Equivalent::newest_jobs() }.render(frame))
     }
 }
 

@@ -305,8 +305,9 @@ fn equivalent(frame: &Frame, filter: &JobFilter) -> Markup {
         differences.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
     let note = (!differences.is_empty())
         .then(|| format!("Unlike this page, these commands {}.", differences.join(", and ")));
-    let command = if has("batch") { "list" } else { "list --newest" };
-    Equivalent { terms, note, ..Equivalent::new(command, "jobs") }.render(frame)
+    let plain =
+        if has("batch") { Equivalent::new("list", "jobs") } else { Equivalent::newest_jobs() };
+    Equivalent { terms, note, ..plain }.render(frame)
 }
 
 #[cfg(test)]

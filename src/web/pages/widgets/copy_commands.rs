@@ -36,6 +36,11 @@ impl<'a> Equivalent<'a> {
         Self { command, route, ..Self::default() }
     }
 
+    /// Lists jobs in the order of the pages.
+    pub(crate) fn newest_jobs() -> Self {
+        Self::new("list --newest", "jobs?by_submission=true")
+    }
+
     pub(crate) fn render(&self, frame: &Frame) -> Markup {
         let shows_present = frame.at.is_some() && self.historical != Historical::Both;
         html! {
