@@ -15,6 +15,7 @@ use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{Body, NewJob, Serves, Status, Verdict};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags, UniqueUntil};
@@ -41,12 +42,27 @@ pub(crate) enum Op {
     Submit(Vec<(u64, u8)>),
     SubmitAtomic(Vec<(u64, u8)>),
     Assign(Vec<(u64, usize)>),
-    Schedule { max: usize },
-    Register { worker: usize, start: u64, slots: u32, serves: u8, gave_up: Option<u64> },
+    Schedule {
+        max: usize,
+    },
+    Register {
+        worker: usize,
+        start: u64,
+        slots: u32,
+        serves: u8,
+        gave_up: Option<u64>,
+    },
     Report(Vec<(u64, u64, bool)>),
     Cancel(Vec<u64>),
-    Release { worker: usize, jobs: Vec<u64>, leaving: bool },
-    Lose { worker: usize, start: Option<u64> },
+    Release {
+        worker: usize,
+        jobs: Vec<u64>,
+        leaving: bool,
+    },
+    Lose {
+        worker: usize,
+        start: Option<u64>,
+    },
     Limits(Limits),
     Noop,
     Wait(u64),
@@ -65,6 +81,12 @@ pub(crate) enum Op {
     ChangeGroupRules(u8, GroupRuleChange),
     Fail(u64, NextStep),
     RunNow(u64),
+    /// Requires level 9.
+    Update {
+        job: u64,
+        correction: Correction,
+        for_retry: bool,
+    },
 }
 
 fn limits() -> impl Strategy<Value = Limits> {
@@ -376,6 +398,9 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         }
         Op::Fail(nth, next) => failure(machine, *nth, *next)?,
         Op::RunNow(number) => Command::RunNow(vec![id(*number)]),
+        Op::Update { job, correction, for_retry } => {
+            Command::UpdateJobs(vec![id(*job)], Box::new(correction.clone()), *for_retry)
+        }
         Op::Noop | Op::Wait(_) => return None,
     })
 }

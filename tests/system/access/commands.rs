@@ -21,6 +21,8 @@ fn changing_a_command_needs_the_commands_right() {
     cluster.ok(&["cancel", &cancelled]);
     let requests = [
         ("jobs:run-now".into(), json!({"ids": [delayed]})),
+        ("jobs:update".into(), json!({"ids": [pending], "tag": "gpu"})),
+        ("jobs:retry".into(), json!({"ids": [cancelled], "priority": 9})),
         ("jobs:retry".into(), json!({"ids": [cancelled]})),
         ("jobs:retry".into(), json!({"ids": [cancelled], "ignore_after": true})),
         ("jobs:cancel".into(), json!({"ids": [pending]})),

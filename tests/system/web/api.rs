@@ -34,6 +34,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
     let [job, failed, held] = ids else { panic!() };
     vec![
         ("GET", "jobs?status=completed&limit=2".into(), NONE),
+        ("GET", "jobs?by_submission=true&limit=2".into(), NONE),
         ("GET", format!("jobs/{job}"), NONE),
         ("GET", format!("jobs/{job}/why"), NONE),
         ("GET", format!("jobs/{job}/output"), NONE),
@@ -48,6 +49,11 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("GET", "queues/q/groups?limit=5".into(), NONE),
         ("POST", "jobs:run-now".into(), json!({"ids": [failed]})),
         ("POST", "jobs:update".into(), json!({"ids": [held, job], "priority": 6})),
+        (
+            "POST",
+            "jobs:update".into(),
+            json!({"ids": [held], "need": {"gpu": 1}, "slots": 2, "job-timeout": "1h", "tag": []}),
+        ),
         ("POST", "batches".into(), json!({"payload": {"a": 1}, "queue": "q"})),
         ("PUT", format!("batches/{batch}"), json!({"payload": "x", "queue": "q", "after": [job]})),
         (
@@ -74,7 +80,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("GET", format!("workflows/{held}"), NONE),
         ("POST", format!("workflows/{held}:retry"), json!({})),
         ("POST", format!("workflows/{held}:cancel"), json!({})),
-        ("POST", "jobs:retry".into(), json!({"ids": [failed], "restart": true})),
+        ("POST", "jobs:retry".into(), json!({"ids": [failed], "restart": true, "priority": 7})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),
         ("GET", "queues".into(), NONE),
         ("PATCH", "queues/q".into(), json!({"limit": 3, "rate": "100/1m", "retain": {"count": 5}})),

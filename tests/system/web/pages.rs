@@ -16,6 +16,7 @@ fn text_of_users_is_never_markup() {
     let mut pages: Vec<String> = PAGES.iter().map(ToString::to_string).collect();
     pages.extend(ids.iter().map(|id| format!("/jobs/{id}")));
     pages.extend(ids.iter().map(|id| format!("/jobs/new?like={id}")));
+    pages.extend(ids.iter().map(|id| format!("/jobs/{id}/edit")));
     pages.extend(["/crons/hostile?env=show", "/crons/hostile/edit"].map(String::from));
     let query: String = http_query(HOSTILE);
     pages.extend(

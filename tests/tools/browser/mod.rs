@@ -23,6 +23,7 @@ pub(crate) fn tests() -> Vec<Test> {
             three_reasons_are_named_and_their_buttons_solve_them,
             every_page_fits_a_phone_and_runs_no_scripts_of_others,
             cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it,
+            failed_job_is_edited_and_its_cause_is_retried_with_the_later_stages,
             page_refreshes_and_supports_the_keyboard,
             typed_text_stays_and_output_follows_while_the_page_changes,
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
@@ -100,6 +101,7 @@ fn every_page_fits_a_phone_and_runs_no_scripts_of_others() {
     let reader =
         ["submit", "--after", &ids.join(","), "--meta", &format!("task={HOSTILE}"), "--", "true"];
     pages.extend(["/tasks".into(), format!("/workflows/{}", cluster.ok(&reader).trim())]);
+    pages.push(format!("/jobs/{}/edit", ids[0]));
     pages.extend(["/crons/hostile".into(), format!("/jobs?text={}", http_query(HOSTILE))]);
     browser.emulate_phone(PHONE_WIDTH);
     let off_screen = format!(
@@ -157,6 +159,35 @@ fn cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it() {
     browser.until(&shows("#progress", "1,000 of 1,000 jobs completed"));
     assert_eq!(browser.run("return document.querySelector('#cause')"), Value::Null);
     assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+fn failed_job_is_edited_and_its_cause_is_retried_with_the_later_stages() {
+    let browser = Browser::start();
+    let cluster = Cluster::start("web edit", 1, &[]);
+    let (addr, fixed) = (cluster.addr(1), cluster.dir().join("fixed"));
+    let first = cluster.ok(&["submit", "--", "test", "-e", fixed.to_str().unwrap()]);
+    let first = first.trim();
+    let second = cluster.ok(&["submit", "--after", first, "--", "true"]);
+    cluster.raftq(&["wait", second.trim()]);
+
+    browser.open(&format!("http://{addr}/jobs/{first}/edit"));
+    browser.run("document.querySelector('[name=priority]').value = '10'");
+    browser.press("Save and retry");
+    browser.until("document.querySelector('.form-error').textContent.match(/priority/i)");
+    browser.run("document.querySelector('[name=priority]').value = '9'");
+    browser.press("Save and retry");
+    browser.until(&format!("location.pathname === '/jobs/{first}'"));
+    cluster.raftq(&["wait", first]);
+    let job = cluster.json(&["get", first]);
+    assert_eq!([&job["attempt"], &job["priority"]], [2, 9]);
+
+    std::fs::write(&fixed, "").unwrap();
+    browser.open(&format!("http://{addr}/failed"));
+    browser.click("document.querySelector('tr[data-key*=exit] button')");
+    browser.until(&shows("dialog[open]", "Also retry the 1 job that failed"));
+    browser.press("Retry 1 job");
+    browser.until(&shows("#toast", "2 jobs requeued."));
+    cluster.ok(&["wait", second.trim()]);
 }
 
 fn page_refreshes_and_supports_the_keyboard() {

@@ -6,8 +6,10 @@ use crate::jobs::command::{ChangeError, Command, Limits, Outcome, RetryOutcome, 
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
+use crate::queue::machine::Machine;
 use crate::queue::tests::builders::{command, command_with, id, payload, tags};
-use crate::queue::tests::rig::{NONE, Rig};
+use crate::queue::tests::properties::{Op, op, run};
+use crate::queue::tests::rig::{NONE, Rig, restored};
 use crate::types::{GroupName, Level};
 
 fn update(rig: &mut Rig, number: u64, correction: Correction, for_retry: bool) -> bool {
@@ -88,8 +90,25 @@ fn correction() -> impl Strategy<Value = Correction> {
     )
 }
 
+fn op_or_update() -> impl Strategy<Value = Op> {
+    let update = (0u64..24, correction(), prop::bool::weighted(0.3))
+        .prop_map(|(job, correction, for_retry)| Op::Update { job, correction, for_retry });
+    let grouped = prop::collection::vec((0u64..24, 0u8..180, 0u8..3), 1..6);
+    prop_oneof![6 => op(), 1 => grouped.prop_map(Op::SubmitToGroup), 3 => update]
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn updates_keep_the_indexes_and_images_consistent(
+        ops in prop::collection::vec(op_or_update(), 40..100),
+    ) {
+        let mut machine = Machine::new();
+        machine.apply_level(machine.applied_index().next(), Level::PLACEMENT);
+        run(&mut machine, &ops, &mut |machine, _, _| machine.assert_consistent());
+        prop_assert_eq!(restored(&machine).recount(), machine.digest());
+    }
 
     #[test]
     fn the_original_submit_still_identifies_a_job(
