@@ -1,20 +1,13 @@
 //! Finds a worker's GPUs, and warns about declarations that would not mean what they say.
 
-use std::io::{self, Read};
-use std::process::{Command, Stdio};
-use std::time::Duration;
-use std::{env, thread};
+use std::env;
 
 use crate::jobs::resources::{GPU, MEMORY, Resource, Resources};
-use crate::worker::clock::Moment;
 use crate::worker::job_variables::CUDA;
+use crate::worker::system_tool;
 
 /// Lists the GPUs that this process may use, in the order of the PCI bus.
 const LISTER: &str = "nvidia-smi";
-
-/// The driver initializes each idle GPU first, which takes seconds.
-const LISTER_TIMEOUT: Duration = Duration::from_secs(30);
-const LISTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Names that look like those with a meaning, but are only counted.
 const MISSPELLINGS: [(&str, &str); 3] = [("gpus", GPU), ("memory", MEMORY), ("ram", MEMORY)];
@@ -23,7 +16,7 @@ const MISSPELLINGS: [(&str, &str); 3] = [("gpus", GPU), ("memory", MEMORY), ("ra
 pub(super) fn detect() -> Vec<String> {
     let (devices, why_none) = match inherited() {
         Some(devices) => (devices, format!("{CUDA} names no device")),
-        None => match run_lister() {
+        None => match system_tool::output(LISTER, &["-L"]) {
             Ok(list) => (listed(&list), format!("{LISTER} lists no device")),
             Err(error) => (Vec::new(), format!("cannot run {LISTER}: {error}")),
         },
@@ -46,23 +39,6 @@ fn is_valid(device: &str) -> bool {
 
 fn is_index(device: &str) -> bool {
     device.parse::<u32>().is_ok()
-}
-
-fn run_lister() -> io::Result<String> {
-    let mut command = Command::new(LISTER);
-    command.arg("-L").stdin(Stdio::null()).stdout(Stdio::piped());
-    let (mut child, deadline) = (command.spawn()?, Moment::now().after(LISTER_TIMEOUT));
-    while child.try_wait()?.is_none() {
-        if Moment::now() >= deadline {
-            // Do not wait for it, because it may be stuck in the driver.
-            child.kill()?;
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        thread::sleep(LISTER_POLL_INTERVAL);
-    }
-    let mut list = String::new();
-    child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut list)).transpose()?;
-    Ok(list)
 }
 
 /// Parses lines such as `GPU 0: NAME (UUID: GPU-x)`, each followed by those of its MIG partitions.

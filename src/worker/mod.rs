@@ -30,6 +30,7 @@ pub(crate) mod served_output;
 pub(crate) mod steps;
 pub(crate) mod stop_signals;
 pub mod supervisor;
+mod system_tool;
 pub mod user;
 pub(crate) mod working_directory;
 

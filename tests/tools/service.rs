@@ -18,6 +18,7 @@ pub(crate) fn tests() -> Vec<Test> {
             typing_errors_fail_without_waiting,
             jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned,
             unwritable_directories_are_explained,
+            user_unit_is_divided_only_if_it_is_delegated,
         }
         [NET_NAMESPACE, CGROUP2] => {
             node_that_runs_commands_warns_of_a_group_oom_kill,
@@ -153,5 +154,32 @@ fn node_that_runs_commands_warns_of_a_group_oom_kill() {
         assert_eq!(node.text().contains("memory.oom.group is 1"), warns, "{}", node.text());
         node.signal(Signal::TERM);
         node.wait_end();
+    }
+}
+
+/// Plain files stand in for the cgroups, and a script for the user's service manager.
+fn user_unit_is_divided_only_if_it_is_delegated() {
+    let unit = "user.slice/user@0.service/app.slice/rq.service";
+    for (answer, commands_max) in [("yes", Some("80")), ("no", None)] {
+        let folder = Folder::with(NODE);
+        let setup = format!(
+            "mkdir -p bin cgroups/{unit}; PATH=$PWD/bin:$PATH; \
+             printf '#!/bin/sh\\necho \"$*\" >asked; echo Delegate={answer}' >bin/systemctl; \
+             chmod +x bin/systemctl; \
+             (cd cgroups/{unit}; echo $$ >cgroup.procs; echo memory pids >cgroup.controllers; \
+              echo max >pids.max; echo 150 >../pids.max; echo 30 >pids.current); \
+             echo 0::/{unit} >own; mount --bind own /proc/$$/cgroup; \
+             mount --bind cgroups /sys/fs/cgroup"
+        );
+        let line = "node --config f.toml --slots 4 --resource mem=1GiB";
+        let mut node = Logged::start(&mut isolated(&folder, &setup, line), &folder.0);
+        node.wait_for("node 1 listens on");
+        let asked = fs::read_to_string(folder.0.join("asked")).unwrap();
+        assert_eq!(asked, "--user show --property=Delegate -- rq.service\n");
+        let read = |file| fs::read_to_string(folder.0.join("cgroups").join(unit).join(file)).ok();
+        assert_eq!(read("commands/pids.max").as_deref(), commands_max, "{}", node.text());
+        let controllers = commands_max.map(|_| "+pids +memory");
+        assert_eq!(read("cgroup.subtree_control").as_deref(), controllers);
+        assert_eq!(read("worker/cgroup.procs").is_some(), commands_max.is_some());
     }
 }

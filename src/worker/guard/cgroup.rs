@@ -7,24 +7,28 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::fs::{Access, access, getxattr};
+use rustix::fs::{Access, access};
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use crate::types::Fence;
+use crate::worker::guard::delegation::is_delegated;
 use crate::worker::guard::process_tree::{Sample, counter};
 
 const MOUNT: &str = "/sys/fs/cgroup";
 
 const JOB_PREFIX: &str = "job-";
 
-/// The tasks that the worker keeps besides its present ones and a guard thread for each slot. They
-/// cover the rest of its startup, a new guard, and the service manager's reload command.
+/// Each slot needs a guard thread. Its command's first process can also exceed the limit of
+/// `commands`, because the kernel checks a limit at a fork, but not when a process joins.
+const TASKS_PER_SLOT: u64 = 2;
+
+/// The tasks that the worker keeps besides its present ones and those of its slots. They cover the
+/// rest of its startup, a new guard, and the service manager's reload command.
 const SPARE_TASKS: u64 = 32;
 
 /// The commands get at least this fraction of a limit that is too small for that reserve.
@@ -70,24 +74,10 @@ pub(in crate::worker) fn prepare(slots: u32, limits_memory: bool) -> Option<Path
 fn own_delegated() -> Option<PathBuf> {
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
     let root = Path::new(MOUNT).join(own.lines().find_map(|line| line.strip_prefix("0::/"))?);
-    let is_usable = is_delegated(&root)
+    let is_usable = number(&root, "cgroup.procs") == Some(std::process::id().into())
         && access(&root, Access::WRITE_OK).is_ok()
-        && number(&root, "cgroup.procs") == Some(std::process::id().into());
+        && is_delegated(&root);
     is_usable.then_some(root)
-}
-
-/// systemd marks a delegated cgroup since version 251. Otherwise, delegation shows as a change of
-/// owner. Ownership alone means nothing, because a user's service manager owns all its cgroups.
-fn is_delegated(root: &Path) -> bool {
-    let is_marked = |name| {
-        let mut value = [0];
-        getxattr(root, name, &mut value) == Ok(1) && value == *b"1"
-    };
-    let is_own = |path: &Path| fs::metadata(path).ok().map(|it| it.uid() == geteuid().as_raw());
-    ["user.delegate", "trusted.delegate"].into_iter().any(is_marked)
-        || !geteuid().is_root()
-            && is_own(root) == Some(true)
-            && root.parent().and_then(is_own) == Some(false)
 }
 
 /// Creates `worker` and `commands`, unless there is nothing to limit.
@@ -108,7 +98,7 @@ fn divide(root: &Path, slots: u32, limits_memory: bool) -> io::Result<Option<Pat
     }
     if let Some(limit) = tasks_max {
         let present = number(root, "pids.current").unwrap_or_default();
-        let left = limit.saturating_sub(present + u64::from(slots) + SPARE_TASKS);
+        let left = limit.saturating_sub(present + TASKS_PER_SLOT * u64::from(slots) + SPARE_TASKS);
         fs::write(commands.join("pids.max"), left.max(limit / COMMANDS_PART_MIN).to_string())?;
     }
     Ok(Some(commands))

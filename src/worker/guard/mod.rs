@@ -4,6 +4,7 @@ mod accounting;
 pub(super) mod cgroup;
 mod command;
 mod command_output;
+mod delegation;
 pub mod environment;
 mod launch;
 pub mod leftover_processes;
