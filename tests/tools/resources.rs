@@ -11,16 +11,17 @@ pub(crate) fn tests() -> Vec<Test> {
             mapped_file_counts_neither_for_the_limit_nor_for_the_peak,
             lazily_freed_memory_counts_neither_for_the_limit_nor_for_the_peak,
             limit_applies_after_the_main_thread_has_exited,
+            short_peak_in_huge_pages_is_recorded,
         }
     }
 }
 
 const LIMIT_BYTES: u64 = 50 << 20;
 
-/// Runs a program under the limit, and returns its job and its peak.
-fn run_limited(name: &str, program: &str) -> (Value, u64) {
+/// Runs a program under a limit, and returns its job and its peak.
+fn run_limited(name: &str, limit_bytes: u64, program: &str) -> (Value, u64) {
     let cluster = Cluster::start(name, 1, &["--resource", "mem=1GiB"]);
-    let (need, dir) = (format!("mem={LIMIT_BYTES}"), cluster.dir().display().to_string());
+    let (need, dir) = (format!("mem={limit_bytes}"), cluster.dir().display().to_string());
     let args = ["submit", "--need", &need, "--chdir", &dir, "--", python(), "-c", program];
     let id = cluster.ok(&args);
     let job = until("the job has finished", || {
@@ -42,7 +43,7 @@ while sum(map(len, maps)) < 300 << 20 and len(maps) < 900:
         paths = {line.split()[-1] for line in open('/proc/self/maps')}
         file = open(max(filter(os.path.isfile, paths), key=os.path.getsize), 'rb')
 ";
-    let (job, peak) = run_limited("resources mapped", program);
+    let (job, peak) = run_limited("resources mapped", LIMIT_BYTES, program);
     assert!(job["status"] == "completed" && peak <= LIMIT_BYTES, "{job}");
 }
 
@@ -55,7 +56,7 @@ for part in maps:
     part.madvise(mmap.MADV_FREE)
 time.sleep(0.5)
 ";
-    let (job, peak) = run_limited("resources lazy", program);
+    let (job, peak) = run_limited("resources lazy", LIMIT_BYTES, program);
     assert!(job["status"] == "completed" && peak <= LIMIT_BYTES, "{job}");
 }
 
@@ -70,8 +71,22 @@ def take():
 threading.Thread(target=take).start()
 ctypes.CDLL(None).pthread_exit(None)
 ";
-    let (job, peak) = run_limited("resources thread", program);
+    let (job, peak) = run_limited("resources thread", LIMIT_BYTES, program);
     assert!(job["cause"] == "out_of_memory" && peak > LIMIT_BYTES, "{job}");
     let advice = format!("raftq dead retry {} --need mem=", job["id"].as_str().unwrap());
     assert!(job["error"].as_str().unwrap().contains(&advice), "{job}");
+}
+
+fn short_peak_in_huge_pages_is_recorded() {
+    // The memory exists for a few milliseconds, which a sample rarely sees.
+    let program = "
+import contextlib, mmap, os
+part = mmap.mmap(-1, 200 << 20, flags=mmap.MAP_PRIVATE)
+with contextlib.suppress(OSError):
+    part.madvise(mmap.MADV_HUGEPAGE)
+part[::4096] = b'x' * (len(part) // 4096)
+os._exit(0)
+";
+    let (job, peak) = run_limited("resources huge", 1 << 30, program);
+    assert!(job["status"] == "completed" && peak >= 190 << 20, "{job}");
 }

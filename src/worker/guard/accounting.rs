@@ -64,6 +64,7 @@ impl Accounting {
             shared: self,
             start,
             cgroup,
+            huge_page_faults_before: self.meters.recent_huge_page_faults(),
             reading: Reading::default(),
             usage: Usage::default(),
         }
@@ -88,6 +89,7 @@ pub(super) struct Account<'a> {
     pub(super) shared: &'a Accounting,
     start: &'a Start,
     pub(super) cgroup: Option<Cgroup>,
+    huge_page_faults_before: u64,
     reading: Reading,
     pub(super) usage: Usage,
 }
@@ -119,10 +121,21 @@ impl Account<'_> {
     /// limit counts. Page faults bound the rest, because one fault maps many pages of a file.
     fn unsampled_peak(&self, reaped: &Reaped) -> Option<u64> {
         let bytes = self.shared.peak_of(reaped)?.saturating_sub(self.reading.mapped_files_bytes);
-        let bytes = bytes.min(reaped.page_faults.saturating_mul(page_size() as u64));
+        let bytes = bytes.min(self.faulted_bytes_max(reaped));
         // Only a sample can show an excess. This figure may include pages that were freed lazily.
         let is_allowed = self.start.memory_limit_bytes.is_none_or(|limit| bytes <= limit);
         (bytes > 0 && is_allowed).then_some(bytes)
+    }
+
+    /// Returns the most anonymous memory that the command's page faults can have mapped. The kernel
+    /// counts the faults that map huge pages only for the whole host.
+    fn faulted_bytes_max(&self, reaped: &Reaped) -> u64 {
+        let page_bytes = page_size() as u64;
+        let huge_faults = process_tree::host_counters().huge_page_faults;
+        let huge_faults = huge_faults.saturating_sub(self.huge_page_faults_before);
+        // A huge page replaces one page table, whose entries have 8 bytes.
+        let huge_pages = huge_faults.min(reaped.page_faults).saturating_mul(page_bytes / 8);
+        reaped.page_faults.saturating_add(huge_pages).saturating_mul(page_bytes)
     }
 
     /// Rewrites a failure that a lack of memory or tasks has caused.

@@ -12,7 +12,7 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::cgroup;
 use crate::worker::guard::process_table::Shared;
-use crate::worker::guard::process_tree::{self, Sample};
+use crate::worker::guard::process_tree::{self, HostCounters, Sample};
 use crate::worker::proc;
 
 /// The interval between samples is half of the command's age, within these bounds.
@@ -59,6 +59,8 @@ struct State {
     /// The number of processes that the kernel had killed for lack of memory, one or two seconds
     /// ago and at most one second ago.
     oom_kills: [u64; 2],
+    /// The number of huge pages that the host had mapped by `counted_at`.
+    huge_page_faults: u64,
     counted_at: Moment,
 }
 
@@ -73,7 +75,8 @@ impl Meters {
     /// Starts the thread that takes the samples.
     pub(super) fn start(table: Shared) -> io::Result<Arc<Self>> {
         let meters = Arc::new(Self::default());
-        meters.lock().oom_kills = [process_tree::oom_kills(); 2];
+        let HostCounters { oom_kills, huge_page_faults } = process_tree::host_counters();
+        *meters.lock() = State { oom_kills: [oom_kills; 2], huge_page_faults, ..State::default() };
         let own = Arc::clone(&meters);
         thread::Builder::new().name("guard-meter".into()).spawn(move || own.run(&table))?;
         Ok(meters)
@@ -107,7 +110,13 @@ impl Meters {
     /// Returns whether the kernel has just killed any process for lack of memory.
     pub(super) fn has_seen_oom_kill(&self) -> bool {
         let [earlier, _] = self.lock().oom_kills;
-        process_tree::oom_kills() > earlier
+        process_tree::host_counters().oom_kills > earlier
+    }
+
+    /// Returns [`HostCounters::huge_page_faults`] as it was at most a second ago.
+    pub(super) fn recent_huge_page_faults(&self) -> u64 {
+        self.refresh_counters();
+        self.lock().huge_page_faults
     }
 
     fn run(&self, table: &Shared) -> ! {
@@ -125,7 +134,7 @@ impl Meters {
                     table.lock().kill(fence);
                 }
             }
-            self.count_oom_kills();
+            self.refresh_counters();
             // Leave most of a core to the commands, unless that delays a limit.
             let has_limits = self.lock().meters.values().any(|it| it.limit_bytes.is_some());
             let pause_max = if has_limits { LIMITED_INTERVAL_MAX } else { 3 * INTERVAL_MAX };
@@ -184,14 +193,15 @@ impl Meters {
         is_over(&sample)
     }
 
-    fn count_oom_kills(&self) {
-        let now = Moment::now();
-        let age = now.since(self.lock().counted_at);
+    fn refresh_counters(&self) {
+        let (now, mut state) = (Moment::now(), self.lock());
+        let age = now.since(state.counted_at);
         if age >= INTERVAL_MAX {
-            let (count, mut state) = (process_tree::oom_kills(), self.lock());
+            let HostCounters { oom_kills: count, huge_page_faults } = process_tree::host_counters();
             let [_, latest] = state.oom_kills;
             // After a pause without commands, the latest count says nothing about recent kills.
             state.oom_kills = [if age < 3 * INTERVAL_MAX { latest } else { count }, count];
+            state.huge_page_faults = huge_page_faults;
             state.counted_at = now;
         }
     }

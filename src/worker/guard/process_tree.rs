@@ -98,9 +98,19 @@ pub(super) fn own_peak_bytes() -> Option<u64> {
     bytes(&fs::read_to_string("/proc/self/status").ok()?, "VmHWM")
 }
 
-/// Returns how many processes the kernel has killed for lack of memory.
-pub(super) fn oom_kills() -> u64 {
-    counter(&fs::read_to_string("/proc/vmstat").unwrap_or_default(), "oom_kill").unwrap_or_default()
+/// What has happened to all processes since the boot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HostCounters {
+    /// The processes that the kernel has killed for lack of memory.
+    pub(super) oom_kills: u64,
+    /// The page faults that have mapped a transparent huge page.
+    pub(super) huge_page_faults: u64,
+}
+
+pub(super) fn host_counters() -> HostCounters {
+    let text = fs::read_to_string("/proc/vmstat").unwrap_or_default();
+    let count = |name| counter(&text, name).unwrap_or_default();
+    HostCounters { oom_kills: count("oom_kill"), huge_page_faults: count("thp_fault_alloc") }
 }
 
 /// Returns an empty text if the process is gone. A process's name need not be UTF-8.
