@@ -26,31 +26,34 @@ pub(crate) enum Cause {
 /// These errors mean an interruption, unless the text that follows has a cause of its own.
 const INTERRUPTIONS: [&str; 2] = ["given back: ", "outcome unknown: "];
 
-/// The first row applies whose first text starts the error, and whose second text is in it.
-const RULES: [(&str, &str, Cause); 23] = [
-    ("out of memory: killed for exceeding", "", Cause::OutOfMemory),
-    ("killed by signal ", ", probably out of memory", Cause::OutOfMemory),
-    ("exited with code ", ", probably out of memory", Cause::OutOfMemory),
-    ("timed out after ", "", Cause::Timeout),
-    ("killed by signal ", "", Cause::Signal),
-    ("cannot start ", "", Cause::StartFailed),
-    ("cannot write std", "", Cause::StartFailed),
-    ("cannot switch to the --run-as user", "", Cause::StartFailed),
-    ("not begun: ", "", Cause::StartFailed),
-    ("worker ", " was lost", Cause::WorkerLost),
-    ("worker ", " was restarted", Cause::WorkerLost),
-    ("the worker lost contact with the leader", "", Cause::WorkerLost),
-    ("its lease of ", " expired", Cause::WorkerLost),
-    ("its worker's guard process ", "", Cause::WorkerLost),
-    ("given back", "", Cause::Interrupted),
-    ("interrupted ", " allowed", Cause::Interrupted),
-    ("not begun within its ttl", "", Cause::Expired),
-    ("prerequisite ", "", Cause::Prerequisite),
-    ("job ", ", which it is after, ", Cause::Prerequisite),
-    ("an input ran again ", "", Cause::Prerequisite),
-    ("", " jobs of its batch failed or were cancelled", Cause::Prerequisite),
-    ("cancelled while it ", "", Cause::Cancelled),
-    ("replaced by job ", "", Cause::Cancelled),
+/// The first row applies whose pattern matches the start of the error. `*` matches any text.
+const RULES: &[(&str, Cause)] = &[
+    ("out of memory: killed for exceeding", Cause::OutOfMemory),
+    ("killed by signal *, probably out of memory", Cause::OutOfMemory),
+    ("exited with code *, probably out of memory", Cause::OutOfMemory),
+    ("timed out after ", Cause::Timeout),
+    ("killed by signal ", Cause::Signal),
+    ("cannot start ", Cause::StartFailed),
+    ("cannot switch to the --run-as user", Cause::StartFailed),
+    ("not begun: ", Cause::StartFailed),
+    ("worker * was lost", Cause::WorkerLost),
+    ("worker * was restarted", Cause::WorkerLost),
+    ("worker * returned without this attempt", Cause::WorkerLost),
+    ("the worker lost contact with the leader", Cause::WorkerLost),
+    ("its lease of * expired", Cause::WorkerLost),
+    ("its worker's guard process ", Cause::WorkerLost),
+    ("given back", Cause::Interrupted),
+    ("interrupted * allowed", Cause::Interrupted),
+    ("not begun within its ttl", Cause::Expired),
+    ("prerequisite ", Cause::Prerequisite),
+    ("job *, which it is after, ", Cause::Prerequisite),
+    ("an input ran again ", Cause::Prerequisite),
+    ("* jobs of its batch failed or were cancelled", Cause::Prerequisite),
+    ("* failed of * elements", Cause::Prerequisite),
+    ("* cancelled of * elements", Cause::Prerequisite),
+    ("only * elements were submitted", Cause::Prerequisite),
+    ("cancelled while it ", Cause::Cancelled),
+    ("replaced by job ", Cause::Cancelled),
 ];
 
 impl Cause {
@@ -58,10 +61,8 @@ impl Cause {
     pub(crate) fn of(error: &str, exit_code: Option<i32>) -> Self {
         let inner = INTERRUPTIONS.into_iter().find_map(|it| error.strip_prefix(it));
         let text = inner.unwrap_or(error);
-        let rule =
-            RULES.iter().find(|(start, part, _)| text.starts_with(start) && text.contains(part));
-        match rule {
-            Some((.., cause)) => *cause,
+        match RULES.iter().find(|(pattern, _)| starts_like(text, pattern)) {
+            Some((_, cause)) => *cause,
             None if inner.is_some() => Self::Interrupted,
             None if exit_code.is_some() => Self::ExitCode,
             None => Self::Error,
@@ -99,6 +100,13 @@ impl Cause {
     }
 }
 
+fn starts_like(text: &str, pattern: &str) -> bool {
+    let mut parts = pattern.split('*');
+    let rest = parts.next().and_then(|start| text.strip_prefix(start));
+    rest.and_then(|rest| parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,8 +121,9 @@ mod tests {
             let (code, error) = rest.split_once(' ').unwrap();
             assert_eq!(Cause::of(error, code.parse().ok()).as_str(), cause, "{error}");
         }
-        for (start, part, _) in RULES {
-            assert!(SAMPLES.lines().any(|it| it.contains(start) && it.contains(part)), "{start}");
+        for (pattern, _) in RULES {
+            let anywhere = format!("* {pattern}");
+            assert!(SAMPLES.lines().any(|it| starts_like(it, &anywhere)), "{pattern}");
         }
     }
 }

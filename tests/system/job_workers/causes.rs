@@ -26,6 +26,7 @@ fn each_failure_has_its_cause() {
         ("start_failed", submit(&cluster, &["--chdir", "/no/such/dir"], "true")),
         ("expired", submit(&cluster, &["--tag", "absent", "--ttl", "1s"], "true")),
         ("prerequisite", submit(&cluster, &["--after", &failed], "true")),
+        ("prerequisite", cluster.ok(&["submit", "--array", "1-2", "--", "false"]).trim().into()),
         ("exit_code", failed),
         ("cancelled", cancelled),
     ] {
