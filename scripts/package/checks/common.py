@@ -1,4 +1,4 @@
-"""What the checks share. check.sh runs them; P1 to P11 are the rules in scripts/package/README.md."""
+"""What the checks share. check.sh runs them; P1 to P12 are the rules in scripts/package/README.md."""
 
 import os
 import subprocess

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What trial.sh runs inside its container. P1 to P11 are the rules in scripts/package/README.md.
+# What trial.sh runs inside its container. P1 to P12 are the rules in scripts/package/README.md.
 set -Eeuo pipefail
 [ -e /trial/new.deb ] || { echo "this deletes /var/lib/raftq, and is for the container of trial.sh only" >&2; exit 2; }
 trap 'echo "line $LINENO failed: $BASH_COMMAND"; journalctl --no-pager -n 25 -u "raftq*"' ERR
