@@ -23,4 +23,5 @@ mod machine;
 mod net;
 mod overload;
 mod oversized;
+mod reassignment;
 mod trial;

@@ -17,8 +17,6 @@ use raftq::jobs::intake::Intake;
 use raftq::types::WorkerId;
 
 use crate::support::harness::{self, Cluster, until, write_executable};
-use crate::support::repeat::repeat;
-use crate::support::watchdog::{STALL, Watchdog};
 
 /// A `raftq worker` process, killed on drop.
 struct Program {
@@ -289,64 +287,6 @@ fn duplicate_worker_name_stops_the_first_worker() {
     assert_eq!(status(&cluster, &id)["fence"], job["fence"]);
     assert_eq!(worker_of(&cluster, "w").unwrap()["state"], "live");
     drop(second);
-}
-
-#[test]
-fn worker_killed_with_fifty_jobs_loses_them_to_another_within_five_seconds() {
-    repeat("reassign fifty jobs within 5 s", 3, reassign_fifty_jobs);
-}
-
-fn reassign_fifty_jobs() -> Result<(), String> {
-    let cluster = Cluster::start("worker kill", 3, &["--slots", "0"]);
-    let pids = cluster.dir().join("pids");
-    fs::create_dir(&pids).unwrap();
-    let script =
-        format!("echo $$ > '{}'/$RAFTQ_JOB_ID-$RAFTQ_ATTEMPT; exec sleep 600", pids.display());
-    let args =
-        |name| ["--queue", "q", "--name", name, "--slots", "50", "--exec", "sh", "-c", &script];
-    let mut first = Program::start(&cluster, "first.log", &args("first"));
-    until_live(&cluster, "first");
-    let jobs = "{\"queue\":\"q\",\"payload\":\"x\"}\n".repeat(50);
-    let output = cluster.raftq_in(&["submit", "--batch", "-"], jobs.as_bytes());
-    assert!(output.status.success(), "{output:?}");
-    let count = |attempt: &str| {
-        // The shell creates the file before it writes the PID.
-        let files = fs::read_dir(&pids).unwrap().map(Result::unwrap);
-        let written = files.filter(|file| file.metadata().unwrap().len() > 0);
-        written.filter(|file| file.file_name().to_str().unwrap().ends_with(attempt)).count()
-    };
-    until("fifty run", || (count("-1") == 50).then_some(()));
-    let _second = Program::start(&cluster, "second.log", &args("second"));
-    until_live(&cluster, "second");
-    let watchdog = Watchdog::start(&cluster);
-    let term = || until("a status", || cluster.status())["term"].clone();
-    let term_before = term();
-    first.signal("-KILL");
-    let killed = Instant::now();
-    first.ended();
-    until("fifty run elsewhere", || (count("-2") == 50).then_some(()));
-    let took = killed.elapsed();
-    // The lease takes 3 s, and fifty commands start within another second. A new leader starts the
-    // lease again.
-    let stall_min =
-        if term() == term_before { took.saturating_sub(Duration::from_secs(4)) } else { STALL };
-    watchdog.assert(
-        took < Duration::from_secs(5),
-        stall_min,
-        &format!("reassignment took {took:?}"),
-    )?;
-    // The guard has killed the first worker's commands.
-    for entry in fs::read_dir(&pids).unwrap() {
-        let path = entry.unwrap().path();
-        if path.to_str().unwrap().ends_with("-1") {
-            let pid = fs::read_to_string(&path).unwrap();
-            assert!(!PathBuf::from(format!("/proc/{}", pid.trim())).exists(), "{pid} lives on");
-        }
-    }
-    let running = cluster.ok(&["list", "--status", "running", "--worker", "second", "--json"]);
-    assert_eq!(running.lines().count(), 50);
-    assert_eq!(running.matches("\"attempt\":2,").count(), 50, "one attempt was used up, no more");
-    Ok(())
 }
 
 #[test]
