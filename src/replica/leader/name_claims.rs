@@ -3,22 +3,28 @@
 //! A worker's process secret is stored in its data directory. A registration with another secret
 //! therefore comes from a rival, or from a successor that cannot prove that the holder has ended.
 //! The leader delays both. A dead holder is soon declared lost, and its successor registers. If the
-//! holder stays in contact instead, the rival is rejected.
+//! holder stays in contact instead, the rival is rejected. A lost holder may still be running
+//! leased attempts, so it gets a little longer to return.
 
 use std::collections::BTreeMap;
 
 use crate::jobs::command::Registration;
 use crate::jobs::job::Serves;
 use crate::jobs::lease::ProcessId;
+use crate::queue::index::workers::WorkerState;
 use crate::replica::core::Replica;
 use crate::replica::leader::worker_liveness::LOST_TICKS;
-use crate::types::{Incarnation, Level, Ticks, WorkerId};
+use crate::types::{Incarnation, Level, TICK_MS, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal};
 
 /// Maximum number of remembered claims. A forgotten claim only waits longer for its rejection.
 const CLAIMS_MAX: usize = 1024;
 
 const RETRY_AFTER_MS: u64 = 250;
+
+/// How long a newcomer waits for a lost holder that has detached attempts. Waiting for their leases
+/// would keep a rebooted host idle for up to a day.
+const RETURN_TICKS: u64 = 10_000 / TICK_MS;
 
 /// When each delayed registration first reached this leader.
 #[derive(Debug, Default)]
@@ -29,7 +35,10 @@ impl NameClaims {
         if self.0.len() >= CLAIMS_MAX {
             self.0.clear();
         }
-        *self.0.entry((new.worker.clone(), new.incarnation)).or_insert(now)
+        *self.0.entry((new.worker.clone(), new.incarnation)).or_insert_with(|| {
+            log::info!("a new worker named {} waits: the previous one may be running", new.worker);
+            now
+        })
     }
 }
 
@@ -42,8 +51,14 @@ impl<W> Replica<W> {
     ) -> Option<Refusal> {
         let (name, now) = (&new.worker, self.lease_clock());
         let holder = self.machine.worker(name)?;
-        // Only a live worker has a process.
-        let is_rival = self.machine.leases().process_of(name).is_some_and(|it| Some(it) != process)
+        let leases = self.machine.leases();
+        let has_detached = |process| leases.detached_from(name, process).next().is_some();
+        let is_lost = holder.state == WorkerState::Lost;
+        let is_held_by_another = match is_lost {
+            true => has_detached(None) && process.is_none_or(|it| !has_detached(Some(it))),
+            false => leases.process_of(name).is_some_and(|it| Some(it) != process),
+        };
+        let is_rival = is_held_by_another
             && (holder.serves == Serves::Commands || new.serves == Serves::Commands)
             && !name.is_built_in()
             && new.gave_up != Some(holder.incarnation)
@@ -51,8 +66,11 @@ impl<W> Replica<W> {
             && self.machine.level() >= Level::PLACEMENT;
         let leader = self.leader.as_mut().filter(|_| is_rival)?;
         let since = leader.name_claims.since(new, now);
+        if is_lost && now.0 >= since.0 + RETURN_TICKS {
+            return None;
+        }
         // A dead holder's last heartbeats may still have been on their way.
-        let heard_at = leader.liveness.heard_at(name);
+        let heard_at = leader.liveness.heard_at(name).filter(|_| !is_lost);
         Some(if heard_at.is_some_and(|at| at.0 >= since.0 + LOST_TICKS) {
             let text = format!(
                 "another worker named {name} is running: give this one its own --name, or stop \

@@ -147,6 +147,25 @@ fn second_command_worker_does_not_displace_a_live_one_but_succeeds_a_dead_one() 
 }
 
 #[test]
+fn briefly_lost_command_worker_keeps_its_name_and_its_leased_job() {
+    let cluster = cluster("lifecycle lost name", 1);
+    let flags = ["--commands", "--name", "w"];
+    let first = Logged::start(&mut worker(&cluster, &flags), cluster.dir());
+    let gate = Gate::new(&cluster, "gate");
+    let text = format!("touch started; {}; echo done", gate.shell());
+    let job = script(&cluster, KINDS[0], &["--at-most-once"], &text);
+    await_file(&cluster, "started");
+    first.signal(Signal::STOP);
+    until("the worker is lost", || workers(&cluster).pop().filter(|it| it["state"] == "lost"));
+    let mut second = Running::start(&mut worker(&cluster, &flags));
+    until("the second waits", || cluster.log(1).contains("named w waits").then_some(()));
+    first.signal(Signal::CONT);
+    assert_eq!(until("the second exits", || second.0.try_wait().unwrap()).code(), Some(2));
+    gate.open();
+    assert_eq!(result(&cluster, &job), "done\n");
+}
+
+#[test]
 fn subcommands_inside_a_job_survive_an_outage() {
     let mut cluster = cluster("lifecycle outage", 1);
     let path = path_with_raftq();
