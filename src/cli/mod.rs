@@ -92,6 +92,7 @@ use crate::cli::workers::WorkersArgs;
 use crate::cli::workflows::WorkflowArgs;
 use crate::format::job_references::Named;
 use crate::format::values::{Addresses, addresses, limit};
+use crate::types::JobId;
 use crate::worker::guard;
 use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::guard::environment::Surroundings;
@@ -274,10 +275,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
 /// Runs a subcommand, and returns its exit code.
 fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
-    let session = || {
-        let session = open_in_job(cli).map_or_else(|| open(cli), Ok);
-        session.inspect(|session| await_leader_in_job(cli, session))
-    };
+    let session = || open_in_job(cli).map_or_else(|| open(cli), Ok).inspect(Session::await_leader);
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
     let outcome = match &cli.verb {
         MainCommand::Node(args) => return node::run(args.clone()).map(process_code),
@@ -352,7 +350,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
 
 /// Creates a session. It connects at its first request.
 fn open(cli: &CommandLine) -> Result<Session, Failure> {
-    Session::open(target(cli)?, cli.global.timeout, cli.global.json)
+    Ok(Session::open(target(cli)?, cli.global.timeout, cli.global.json)?.inside(waiting_job(cli)))
 }
 
 /// Opens a session with the job token if this process is inside a job and the token allows the
@@ -374,13 +372,14 @@ fn open_in_job(cli: &CommandLine) -> Option<Session> {
         _ => return None,
     };
     let ids = named.iter().map(Named::whole).collect::<Result<Vec<_>, _>>().ok()?.concat();
-    let session = Session::of_job(&ids, cli.global.timeout, cli.global.json)?;
+    let session = Session::of_job(&ids, waiting_job(cli), cli.global.timeout, cli.global.json)?;
     let has_other = shows_details && open(cli).is_ok_and(|other| !other.is_denied(&ids));
     (!has_other).then_some(session)
 }
 
-/// Inside a job, makes the subcommands that handle other jobs wait out an outage of its cluster.
-fn await_leader_in_job(cli: &CommandLine, session: &Session) {
+/// Returns the job that runs this process, if the subcommand handles other jobs of its cluster.
+/// Such a subcommand waits out an outage.
+fn waiting_job(cli: &CommandLine) -> Option<JobId> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job may be checking on the cluster")]
     let waits = match &cli.verb {
         MainCommand::Get(GetArgs { reads, .. })
@@ -394,6 +393,7 @@ fn await_leader_in_job(cli: &CommandLine, session: &Session) {
         | MainCommand::Logs(_)
         | MainCommand::Result(_)
         | MainCommand::Run(_)
+        | MainCommand::RunNow(_)
         | MainCommand::Status(_)
         | MainCommand::Submit(_)
         | MainCommand::Update(_)
@@ -401,12 +401,8 @@ fn await_leader_in_job(cli: &CommandLine, session: &Session) {
         _ => false,
     };
     let given = cli.global.addrs.as_ref().map(|addrs| addrs.0.join(","));
-    if waits
-        && given == std::env::var("RAFTQ_ADDRS").ok()
-        && let Ok((own, _)) = own_attempt("wait")
-    {
-        session.await_leader(own);
-    }
+    let (own, _) = own_attempt("wait").ok()?;
+    (waits && given == std::env::var("RAFTQ_ADDRS").ok()).then_some(own)
 }
 
 fn target(cli: &CommandLine) -> Result<Target, Failure> {

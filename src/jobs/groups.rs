@@ -160,7 +160,7 @@ pub(crate) fn decode_group_option<'a>(
 
 /// The groups that had a job rejected temporarily during one submit, each with its first rejection.
 /// That job may be resent, so accepting a later job of the group would reorder the two.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RejectedGroups<E>(BTreeMap<(QueueName, GroupName), E>);
 
 impl<E: Clone> RejectedGroups<E> {

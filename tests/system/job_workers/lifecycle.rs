@@ -169,19 +169,29 @@ fn briefly_lost_command_worker_keeps_its_name_and_its_leased_job() {
 fn subcommands_inside_a_job_survive_an_outage() {
     let mut cluster = cluster("lifecycle outage", 1);
     let path = path_with_raftq();
-    let args = ["worker", "--commands", "--slots", "8", "--command-path", &path];
+    let args = ["worker", "--commands", "--slots", "10", "--command-path", &path];
     let _worker = Process::start(&cluster, "w.log", &args, &[]);
     let input = submit(&cluster, &[], "echo input");
+    let other = submit(&cluster, &[], "echo other");
+    cluster.ok(&["wait", &input, &other]);
     let gate = Gate::new(&cluster, "gate");
+    // The comments exceed the pipe's buffer, so `submit` has begun before the outage.
+    let late =
+        "{ yes '#' | head -n 99999; pause; echo 'echo late'; } | raftq submit --wait --lines";
+    let retry = "pause; [ $RAFTQ_ATTEMPT = 2 ] || { raftq retry-after 10ms; exit 1; }";
     let cases = [
-        ("progress", "raftq progress 40; touch continued".to_owned(), ""),
-        ("inputs", "raftq inputs".into(), "input\n"),
-        ("retry", "[ $RAFTQ_ATTEMPT = 2 ] || { raftq retry-after 10ms; exit 1; }".into(), ""),
-        ("result", format!("raftq result {input}"), "input\n"),
-        ("submit", "raftq submit --wait -- echo child".into(), "child\n"),
+        ("progress", "pause; raftq progress 40; touch continued".to_owned(), ""),
+        ("inputs", "pause; raftq inputs".into(), "input\n"),
+        ("retry", retry.into(), ""),
+        ("result", format!("pause; raftq result {input}"), "input\n"),
+        // The job token does not cover this job, which only a leader can tell.
+        ("status", format!("pause; raftq status {other}"), "completed\n"),
+        ("submit", "pause; raftq submit --wait -- echo child".into(), "child\n"),
+        ("late", late.into(), "late\n"),
     ];
     let jobs = cases.each_ref().map(|(name, text, _)| {
-        let text = format!("set -e; touch {name}; {}; exec 2>{name}; {text}", gate.shell());
+        let pause = format!("pause() {{ touch {name}; {}; }}", gate.shell());
+        let text = format!("set -e; exec 2>{name}.log; {pause}; {text}");
         script(&cluster, KINDS[0], &["--lease", "10m", "--after", &input], &text)
     });
     cases.iter().for_each(|(name, ..)| await_file(&cluster, name));
@@ -189,7 +199,7 @@ fn subcommands_inside_a_job_survive_an_outage() {
     gate.open();
     await_file(&cluster, "continued");
     for (name, ..) in &cases[1..] {
-        let stderr = || fs::read_to_string(cluster.dir().join(name)).unwrap();
+        let stderr = || fs::read_to_string(cluster.dir().join(format!("{name}.log"))).unwrap();
         until(name, || stderr().contains("waiting for the cluster").then_some(()));
     }
     cluster.spawn(1);

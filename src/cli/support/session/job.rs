@@ -13,9 +13,11 @@ use crate::types::JobId;
 
 impl Session {
     /// Opens a session with the token of the job that is running this process. Returns `None` if
-    /// there is no job token, or if the token cannot read every job in `ids`.
+    /// there is no job token, or if the token cannot read every job in `ids`. See
+    /// [`Session::inside`] for `waiting_job`.
     pub(in crate::cli) fn of_job(
         ids: &[JobId],
+        waiting_job: Option<JobId>,
         timeout: Option<Duration>,
         json: bool,
     ) -> Option<Self> {
@@ -28,8 +30,9 @@ impl Session {
             .build()
             .ok()?;
         let target = Target { addrs: vec![addr], origin: Origin::Given };
-        let session =
-            Self { client: client.into(), target, timeout, json, was_answered: Cell::new(false) };
+        let (client, was_answered) = (client.into(), Cell::new(false));
+        let session = Self { client, target, timeout, json, was_answered, own_job: None };
+        let session = session.inside(waiting_job);
         (!session.is_denied(ids)).then_some(session)
     }
 

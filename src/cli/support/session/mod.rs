@@ -57,6 +57,8 @@ pub struct Session {
     timeout: Option<Duration>,
     json: bool,
     was_answered: Cell<bool>,
+    /// The job that runs this process, if requests wait out an outage.
+    own_job: Option<JobId>,
 }
 
 /// Why an atomic batch was not accepted.
@@ -71,7 +73,7 @@ impl Session {
     /// Creates a session. It connects on the first request.
     pub fn open(target: Target, timeout: Option<Duration>, json: bool) -> Result<Self, Failure> {
         let client = Self::connect(&target, timeout.unwrap_or(REQUEST_TIME))?;
-        Ok(Self { client, target, timeout, json, was_answered: Cell::new(false) })
+        Ok(Self { client, target, timeout, json, was_answered: Cell::new(false), own_job: None })
     }
 
     fn connect(target: &Target, time: Duration) -> Result<Client, Failure> {
@@ -130,7 +132,7 @@ impl Session {
 
     /// Submits a job. Fails with `Exit::Unknown` if the job may have been accepted.
     pub fn submit(&self, job: NewJob) -> Result<Submitted, Failure> {
-        self.told(self.client.submit(job), Effect::Writes)
+        self.told(self.across_outage(job, |job| self.client.submit(job)), Effect::Writes)
     }
 
     /// Submits jobs that are accepted or rejected individually.
@@ -147,19 +149,22 @@ impl Session {
         jobs: Vec<NewJob>,
         rejected: &mut RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Failure>>, Failure> {
-        self.each_written(self.client.submit_batch_part(jobs, rejected))
+        self.each_written(self.across_outage((jobs, rejected.clone()), |(jobs, before)| {
+            *rejected = before;
+            self.client.submit_batch_part(jobs, rejected)
+        }))
     }
 
     /// Submits all jobs or none. Fails with `Exit::Unknown` if the batch may have been accepted.
     pub fn submit_atomic(&self, jobs: Vec<NewJob>) -> Result<Vec<Submitted>, NotTaken> {
-        let answer = self.client.submit_atomic(jobs);
+        let answer = self.across_outage(jobs, |jobs| self.client.submit_atomic(jobs));
         let refusal = answer.as_ref().err().and_then(Error::refusal);
         let item = refusal.and_then(|refusal| refusal.item);
         self.told(answer, Effect::Writes).map_err(|failure| NotTaken { failure, item })
     }
 
     pub fn get(&self, id: JobId) -> Result<JobView, Failure> {
-        self.told(self.client.get(id), Effect::Reads)
+        self.told(self.across_outage(id, |id| self.client.get(id)), Effect::Reads)
     }
 
     /// Fetches a job for a notice. Returns `None` if the request takes longer than `limit`.
@@ -217,7 +222,8 @@ impl Session {
         let mut options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
         options.keeps_details = true;
         let Some(consistency) = consistency else {
-            return self.client.call(read, options).map(told_index);
+            let send = |(read, options)| self.client.call(read, options);
+            return self.across_outage((read, options), send).map(told_index);
         };
         let options = match self.target.addrs.as_slice() {
             [only] if consistency != Consistency::Linearizable => options.node(only.clone()),
@@ -279,7 +285,7 @@ impl Session {
 
     /// Cancels jobs and returns their new statuses, in order.
     pub fn cancel(&self, ids: &[JobId]) -> Result<Vec<Result<Status, Failure>>, Failure> {
-        self.each_written(self.client.cancel(ids))
+        self.each_written(self.across_outage(ids, |ids| self.client.cancel(ids)))
     }
 
     /// Retries failed jobs and returns their results, in order.

@@ -3,17 +3,25 @@
 //! They wait for the cluster, unless `--timeout` is set. The attempt's lease bounds the wait,
 //! because the worker stops the job when it expires. Only `progress` does not wait: it is advisory.
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
+use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::narrate;
-use crate::cli::support::session::Session;
+use crate::cli::support::session::{REQUEST_TIME, Session};
+use crate::client::call::decisions::SUBMIT_REPEATED_MAX;
 use crate::client::client::CallOptions;
-use crate::client::error::Error;
+use crate::client::error::{Error, TLS_FAILURE};
 use crate::types::JobId;
-use crate::wire::message::Request;
+use crate::wire::message::{Code, Request};
 
 /// The pause before a request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// A write with an unknown outcome is repeated for this long, so that its last try ends while the
+/// cluster still recognizes a duplicate.
+const UNKNOWN_REPEATED_MAX: Duration =
+    SUBMIT_REPEATED_MAX.saturating_sub(REQUEST_TIME).saturating_sub(RETRY_PAUSE);
 
 /// The timeout of an advisory request. It outlasts an election.
 const ADVISORY_TIME: Duration = Duration::from_secs(2);
@@ -22,31 +30,77 @@ fn is_undecided(error: &Error) -> bool {
     error.is_retryable() || !error.is_definite()
 }
 
-impl Session {
-    /// Repeats an idempotent request until the cluster decides it.
-    pub(in crate::cli) fn until_decided<T>(
-        &self,
-        mut request: impl FnMut() -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let mut has_warned = false;
-        loop {
-            match request() {
-                Err(error) if self.timeout.is_none() && is_undecided(&error) => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        narrate(&format!("raftq: waiting for the cluster: {error}"));
-                    }
-                    std::thread::sleep(RETRY_PAUSE);
+/// A full queue or a wrong certificate is no outage. The worker would keep renewing the lease, so
+/// nothing would bound the wait.
+fn is_outage(error: &Error) -> bool {
+    is_undecided(error)
+        && error.refusal().is_none_or(|no| no.code != Code::ResourceExhausted)
+        && error.story().is_none_or(|story| !story.last.contains(TLS_FAILURE))
+}
+
+fn repeat_while<T>(
+    is_temporary: impl Fn(&Error) -> bool,
+    mut request: impl FnMut() -> Result<T, Error>,
+) -> Result<T, Error> {
+    let mut has_warned = false;
+    loop {
+        match request() {
+            Err(error) if is_temporary(&error) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    narrate(&format!("raftq: waiting for the cluster: {error}"));
                 }
-                decided => return decided,
+                std::thread::sleep(RETRY_PAUSE);
             }
+            decided => return decided,
         }
     }
+}
 
-    /// Waits until a leader responds, for a subcommand whose own requests cannot be repeated
-    /// without limit. Any response will do, so the credentials need no right to read the job.
-    pub(in crate::cli) fn await_leader(&self, own: JobId) {
-        if self.timeout.is_none() {
-            self.was_answered.set(self.until_decided(|| self.client.get(own)).is_ok());
+impl Session {
+    /// Repeats a request of the running attempt until the cluster decides it. The fence makes such
+    /// a request idempotent.
+    pub(in crate::cli) fn until_decided<T>(
+        &self,
+        request: impl FnMut() -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        repeat_while(|error| self.timeout.is_none() && is_undecided(error), request)
+    }
+
+    /// Makes the requests about other jobs wait out outages, if this process runs inside `job`.
+    pub(in crate::cli) fn inside(self, job: Option<JobId>) -> Self {
+        Self { own_job: job.filter(|_| self.timeout.is_none()), ..self }
+    }
+
+    /// Sends an idempotent request. Inside a job, repeats it for as long as an outage lasts.
+    pub(super) fn across_outage<I: Clone, T>(
+        &self,
+        input: I,
+        mut request: impl FnMut(I) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        if self.own_job.is_none() {
+            return request(input);
+        }
+        let unknown = OnceCell::<(Error, Deadline)>::new();
+        let result = repeat_while(
+            |error| is_outage(error) && unknown.get().is_none_or(|(_, end)| !end.has_passed()),
+            || {
+                let end = Deadline::after(Some(UNKNOWN_REPEATED_MAX));
+                request(input.clone()).inspect_err(|error| {
+                    if !error.is_definite() {
+                        unknown.get_or_init(|| (error.clone(), end));
+                    }
+                })
+            },
+        );
+        // A later failure does not show that the earlier try had no effect.
+        result.map_err(|error| unknown.into_inner().map_or(error, |(earlier, _)| earlier))
+    }
+
+    /// Inside a job, waits until a leader responds, so that no write is sent into an outage. Any
+    /// response will do, so the credentials need no right to read the job.
+    pub(in crate::cli) fn await_leader(&self) {
+        if let Some(own) = self.own_job {
+            let _is_readable = self.get(own).is_ok();
         }
     }
 
@@ -59,6 +113,41 @@ impl Session {
                 Ok(())
             }
             decided => decided.map(drop),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::support::addresses::{Origin, Target};
+    use crate::client::error::Story;
+    use crate::wire::message::Refusal;
+
+    /// Returns the result of a request whose tries fail with `errors`, and then succeed.
+    fn outcome(job: Option<JobId>, timeout: Option<Duration>, errors: &[Error]) -> Option<Error> {
+        let target = Target { addrs: vec!["127.0.0.1:1".into()], origin: Origin::Given };
+        let session = Session::open(target, timeout, false).unwrap().inside(job);
+        let mut errors = errors.iter().cloned();
+        session.across_outage((), |()| errors.next().map_or(Ok(()), Err)).err()
+    }
+
+    #[test]
+    fn only_an_outage_is_waited_out_and_an_unknown_outcome_stays_unknown() {
+        let (job, story) = (Some(JobId::default()), Box::<Story>::default);
+        let outage = [Error::Unknown(story()), Error::NoLeader(story()), Error::Timeout(story())];
+        let unknown = Some(Error::Unknown(story()));
+        assert_eq!(outcome(job, None, &outage), None);
+        assert_eq!(outcome(None, None, &outage), unknown);
+        assert_eq!(outcome(job, Some(REQUEST_TIME), &outage), unknown);
+        let refused = |refusal| Error::Refused { refusal: Box::new(refusal), story: story() };
+        for error in [
+            refused(Refusal::new(Code::ResourceExhausted, "the queue is full")),
+            refused(Refusal::not_found("no such job")),
+            Error::Unreachable(Box::new(Story { last: TLS_FAILURE.into(), ..Story::default() })),
+        ] {
+            assert_eq!(outcome(job, None, &[Error::Unknown(story()), error.clone()]), unknown);
+            assert_eq!(outcome(job, None, &[Error::NoLeader(story()), error.clone()]), Some(error));
         }
     }
 }
