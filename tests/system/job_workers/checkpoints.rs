@@ -216,8 +216,8 @@ fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
     let jobs = [
         format!("raftq step x -- sh -c \"trap '' TERM; note 1; {wait}\""),
         format!("trap '' TERM; raftq step x -- sh -c \"note 2; {wait}\""),
-        "raftq step x -- sh -c \"trap 'exit 0' TERM; note 3; sleep 600 & wait\"".into(),
-        "trap 'raftq cursor x 1; note cleaned; exit' TERM; note 4; sleep 600 & wait".into(),
+        "raftq step x -- sh -c \"trap 'exit 0' TERM; (note 3; exec sleep 600) & wait\"".into(),
+        "trap 'raftq cursor x 1; note cleaned; exit' TERM; (note 4; exec sleep 600) & wait".into(),
     ]
     .map(|text| script(cluster, &options, &text));
     deploy.stop_after(4);

@@ -64,7 +64,7 @@ fn sighup_is_harmless_and_a_stop_is_extended_until_the_cleanup_has_ended() {
         let gate = Gate::new(&cluster, "gate");
         let text = format!(
             "clean() {{ touch cleaning; {}; touch cleaned; exit 1; }}
-             trap clean TERM; touch started; sleep 600 & wait",
+             trap clean TERM; (touch started; exec sleep 600) & wait",
             gate.shell()
         );
         let job = script(&cluster, kind, &["--lease", "10m", "--kill-after", "10m"], &text);

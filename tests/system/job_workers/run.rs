@@ -218,7 +218,7 @@ fn restart_after_output_is_not_a_success() {
 fn signal_cancels_the_job_and_its_last_output_is_printed() {
     for signal in [Signal::INT, Signal::TERM] {
         let cluster = Cluster::start("run signal", 1, &[]);
-        let script = "trap 'echo stopping; exit' TERM; echo started; sleep 600 & wait";
+        let script = "trap 'echo stopping; exit' TERM; (echo started; exec sleep 600) & wait";
         let mut run = Shell::run(&cluster, "--kill-after 1m", script);
         run.wait_for("started\n");
         kill_process(Pid::from_child(&run.child), signal).unwrap();
