@@ -42,27 +42,12 @@ pub(crate) enum Op {
     Submit(Vec<(u64, u8)>),
     SubmitAtomic(Vec<(u64, u8)>),
     Assign(Vec<(u64, usize)>),
-    Schedule {
-        max: usize,
-    },
-    Register {
-        worker: usize,
-        start: u64,
-        slots: u32,
-        serves: u8,
-        gave_up: Option<u64>,
-    },
+    Schedule { max: usize },
+    Register { worker: usize, start: u64, slots: u32, serves: u8, gave_up: Option<u64> },
     Report(Vec<(u64, u64, bool)>),
     Cancel(Vec<u64>),
-    Release {
-        worker: usize,
-        jobs: Vec<u64>,
-        leaving: bool,
-    },
-    Lose {
-        worker: usize,
-        start: Option<u64>,
-    },
+    Release { worker: usize, jobs: Vec<u64>, leaving: bool },
+    Lose { worker: usize, start: Option<u64> },
     Limits(Limits),
     Noop,
     Wait(u64),
@@ -81,12 +66,8 @@ pub(crate) enum Op {
     ChangeGroupRules(u8, GroupRuleChange),
     Fail(u64, NextStep),
     RunNow(u64),
-    /// Requires level 9.
-    Update {
-        job: u64,
-        correction: Correction,
-        for_retry: bool,
-    },
+    // The remaining step requires level 9.
+    Update(u64, Correction, bool),
 }
 
 fn limits() -> impl Strategy<Value = Limits> {
@@ -398,7 +379,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         }
         Op::Fail(nth, next) => failure(machine, *nth, *next)?,
         Op::RunNow(number) => Command::RunNow(vec![id(*number)]),
-        Op::Update { job, correction, for_retry } => {
+        Op::Update(job, correction, for_retry) => {
             Command::UpdateJobs(vec![id(*job)], Box::new(correction.clone()), *for_retry)
         }
         Op::Noop | Op::Wait(_) => return None,

@@ -92,7 +92,7 @@ fn correction() -> impl Strategy<Value = Correction> {
 
 fn op_or_update() -> impl Strategy<Value = Op> {
     let update = (0u64..24, correction(), prop::bool::weighted(0.3))
-        .prop_map(|(job, correction, for_retry)| Op::Update { job, correction, for_retry });
+        .prop_map(|(job, correction, for_retry)| Op::Update(job, correction, for_retry));
     let grouped = prop::collection::vec((0u64..24, 0u8..180, 0u8..3), 1..6);
     prop_oneof![6 => op(), 1 => grouped.prop_map(Op::SubmitToGroup), 3 => update]
 }
