@@ -390,8 +390,14 @@ fn failed_job_names_its_failed_step() {
     let script = "set -e; raftq step fetch -- true
         raftq step charge -- sh -c 'echo card declined >&2; exit 3'";
     let job = json!({"command": ["sh", "-c", script], "env": {"PATH": path_with_raftq()}});
-    let id = submit(&cluster, [job]).remove(0);
-    cluster.raftq(&["wait", &id]);
-    let error = section(&cluster, &format!("/jobs/{id}"), "error");
-    assert!(error.contains("Last failed step: charge card declined"), "{error}");
+    // A long log is stored apart from the job.
+    let mut verbose = job.clone();
+    verbose["command"][2] = format!("seq 20000; {script}").into();
+    verbose["keep-output"] = "1MiB".into();
+    let ids = submit(&cluster, [job, verbose]);
+    for (id, summary) in ids.iter().zip(["card declined", "exited with code 3"]) {
+        cluster.raftq(&["wait", id]);
+        let error = section(&cluster, &format!("/jobs/{id}"), "error");
+        assert!(error.contains(&format!("Last failed step: charge {summary}")), "{error}");
+    }
 }

@@ -77,9 +77,11 @@ fn error_and_output(job: &Job) -> Option<(&str, &[u8])> {
 }
 
 /// Returns the last step that failed in a job's failed attempt. `raftq step` and the libraries name
-/// it in the log, because programs compare the stored error.
+/// it in the log, because programs compare the stored error. This may read the log from disk.
 pub(crate) fn failed_step(job: &Job) -> Option<String> {
     let (_, output) = error_and_output(job).filter(|_| job.status != Status::Cancelled)?;
+    let kept = job.kept_output().and_then(|kept| kept.read());
+    let output = kept.as_ref().map_or(output, |bytes| &**bytes);
     String::from_utf8_lossy(output).lines().rev().find_map(step_in).map(String::from)
 }
 
