@@ -32,7 +32,9 @@ const CASES: Record<string, Case> = {
       const job = await task.submit();
       await failure(job);
       await job.retry();
-      assert.equal((await failure(job)).error, 'Error: run 6');
+      const { error, logs } = await failure(job);
+      assert.equal(error, 'Error: run 6');
+      assert.match(logs, /^raftq: step "ship" failed$/m);
       assert.deepEqual(runs, ['charge', 'mail', 'ship', 'ship', 'ship', 'ship']);
       const receipt = { run: 1, at: '1970-01-01T00:00:00.000Z' };
       assert.deepEqual(seen, [1, 2, 3, 4].flatMap(() => [receipt, null]));

@@ -87,6 +87,12 @@ def stall(path: Path) -> None:
     raise OSError("no progress")
 
 
+def fail_in_step() -> None:
+    job = raftq.current()
+    job.step("fetch", int, "1")
+    job.step("parse", int, "one")
+
+
 def in_threads(path: Path) -> list[int]:
     job, barrier = raftq.current(), threading.Barrier(8)
 
@@ -264,6 +270,7 @@ def deliver(path: Path, progresses: bool) -> None:
 DELIVERING = everywhere(deliver, retries=5)
 RESUMING = [*everywhere(resume, retries=1), *everywhere(aresume, retries=1)]
 STALLING = everywhere(stall, retries=1)
+FAILING_IN_STEP = everywhere(fail_in_step)
 PARALLEL = [*everywhere(in_threads, retries=1), *everywhere(in_coroutines, retries=1)]
 RUNNING_CASES = everywhere(run_case, retries=3)
 PAUSING = everywhere(pause)

@@ -72,6 +72,11 @@ class Everywhere:
                 # An unchanged cursor restores no retry.
                 self.assertEqual(words(path.with_suffix(".outcomes")), ["retrying", "failed"] * 3)
 
+    def test_the_log_names_the_failed_step(self):
+        for task in tasks.FAILING_IN_STEP:
+            with self.subTest(task.name):
+                self.assertIn('raftq: step "parse" failed\n', self.failure(task.submit()).logs)
+
     def test_a_counted_delay_uses_up_a_retry(self):
         for task in tasks.DELIVERING:
             for retries, progresses, attempts in (5, False, 6), (0, False, 1), (5, True, 8):
