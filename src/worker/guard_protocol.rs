@@ -147,8 +147,8 @@ pub struct Start {
     pub group: Option<GroupName>,
     /// The job's `keep_output` option.
     pub keep_output: Option<u32>,
-    /// The variables for the job's metadata, cron and resources. They are not in `setup`, which may
-    /// have as many variables as its decoder accepts.
+    /// The variables for the job's metadata, cron, resources and credentials. They are not in
+    /// `setup`, which may have as many variables as its decoder accepts.
     pub variables: BTreeMap<String, String>,
     /// The attempt's lease. If it exceeds 3 s, the command outlives the node's lease.
     #[serde(default)]
@@ -165,7 +165,7 @@ impl Start {
         let Attempt { id: job, queue, attempt, fence, timeout_ms, setup, clean, details, body } =
             whole;
         let asked = setup.as_deref().unwrap_or(Setup::NONE);
-        let (argv, setup, clean) = match (body, exec) {
+        let (argv, mut setup, clean) = match (body, exec) {
             (Body::Command(argv), None) => (argv, asked.clone(), clean),
             (Body::Payload(payload), Some(argv)) => {
                 (argv.to_vec(), Setup { stdin: Some(payload), ..asked.for_payload() }, false)
@@ -174,6 +174,8 @@ impl Start {
         };
         let mut variables = job_variables::of(&details.meta, details.cron.as_deref());
         variables.extend(job_variables::of_grant(details.slots, &details.resources));
+        let credentials = job_variables::CREDENTIALS.map(|name| setup.env.remove_entry(name));
+        variables.extend(credentials.into_iter().flatten());
         let memory_limit_bytes = details.resources.get(MEMORY).map(Resource::amount);
         Some(Self {
             fence,

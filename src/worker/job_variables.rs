@@ -24,6 +24,9 @@ const CRON: &str = "RAFTQ_CRON";
 const SLOT: &str = "RAFTQ_SLOT";
 const FAILED_JOB: &str = "RAFTQ_FAILED_JOB";
 
+/// A node adds these to a job's own variables, which may already be at their limit.
+pub(super) const CREDENTIALS: [&str; 3] = ["RAFTQ_JOB_TOKEN", "RAFTQ_JOB_ADDR", "RAFTQ_LOCAL_AUTH"];
+
 /// Returns the variables of a job.
 pub(super) fn of(meta: &Metadata, cron: Option<&CronOrigin>) -> BTreeMap<String, String> {
     let mut variables = BTreeMap::new();

@@ -209,7 +209,6 @@ pub(super) fn start(
         endpoint.tokens().grant(start.job, start.fence, &token);
         let addr = endpoint.addr().to_string();
         for (name, value) in [(TOKEN_VARIABLE, token.expose()), (ADDR_VARIABLE, addr.as_str())] {
-            start.setup.env.remove(name);
             start.variables.insert(name.into(), value.into());
         }
     };

@@ -268,3 +268,16 @@ fn likely_secrets_are_left_out_and_named() {
     }
     assert!(!cluster.ok(&["list", "--json"]).contains("hunter2"));
 }
+
+#[test]
+fn most_variables_fit_beside_the_nodes_credentials() {
+    let cluster = Cluster::start("run variables", 1, &["--require-token"]);
+    let submit = |count: u32| {
+        let flags = format!("$(printf ' --env V%s=x' $(seq {count}))");
+        let script = "env | grep -c ^V[0-9]; echo $RAFTQ_LOCAL_AUTH";
+        bash(&cluster, &format!("raftq submit --wait {flags} -- sh -c '{script}'"))
+    };
+    assert_eq!(submit(1024), (0, "1024\n1\n".into(), String::new()));
+    let (code, _, stderr) = submit(1025);
+    assert!(code == 2 && stderr.contains("at most 1024"), "{stderr}");
+}
