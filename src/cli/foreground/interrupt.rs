@@ -9,63 +9,108 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::cli::foreground::{cancel, exit_of_signal};
+use crate::cli::foreground::{cancel, exit_of_signal, warn_not_stopped};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::Failure;
-use crate::cli::support::session::Session;
+use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::types::JobId;
 use crate::worker::proc::ignores_signal;
 
 /// Signals within this time count as one. GNU `timeout` sends two.
 const STEP: Duration = Duration::from_millis(100);
 
-/// Catches the signals, and keeps them until there is a job to cancel.
-pub(super) fn catch() -> Result<Signals, Failure> {
-    // A handler would undo `nohup`.
-    let hangup = (!ignores_signal(getpid(), SIGHUP)).then_some(SIGHUP);
-    Signals::new([SIGINT, SIGQUIT, SIGTERM].into_iter().chain(hangup))
-        .map_err(|error| Failure::other(format!("cannot handle signals: {error}")))
-}
+/// The cancellation gets at least this long, so that a double Ctrl-C leaves no job behind.
+const CANCEL_TIME_MIN: Duration = Duration::from_secs(2);
 
-/// The first signal that has arrived.
-pub(super) struct Interrupt(Arc<OnceLock<i32>>);
+/// How far the handling of a signal has come.
+#[derive(Default)]
+pub(super) struct Interrupt {
+    /// The first signal.
+    signal: OnceLock<i32>,
+    /// A cancellation that overtook the submit would find no job.
+    accepted: OnceLock<()>,
+    /// The result of [`cancel`].
+    is_stopped: OnceLock<bool>,
+}
 
 impl Interrupt {
     /// Cancels the job at the first signal. The main thread then has `patience` to print what the
-    /// command says as it stops. A second signal ends the process at once.
+    /// command says as it stops. A second signal ends that wait.
     pub(super) fn watch(
-        mut signals: Signals,
         id: JobId,
         patience: Duration,
         session: &Session,
-    ) -> Result<Self, Failure> {
-        let received = Arc::new(OnceLock::new());
-        let (first, session) = (Arc::clone(&received), session.share());
-        let watch = move || {
+    ) -> Result<Arc<Self>, Failure> {
+        // A handler would undo `nohup`.
+        let hangup = (!ignores_signal(getpid(), SIGHUP)).then_some(SIGHUP);
+        let mut signals = Signals::new([SIGINT, SIGQUIT, SIGTERM].into_iter().chain(hangup))
+            .map_err(|error| Failure::other(format!("cannot handle signals: {error}")))?;
+        let interrupt = Arc::new(Self::default());
+        // A request can hang during an outage, so the thread that ends the process makes none.
+        interrupt.spawn("cancel", session, move |interrupt, session| {
+            interrupt.signal.wait();
+            interrupt.accepted.wait();
+            interrupt.is_stopped.get_or_init(|| cancel(id, session));
+        })?;
+        interrupt.spawn("signals", session, move |interrupt, session| {
             let Some(signal) = signals.forever().next() else { return };
-            first.get_or_init(|| signal);
-            if cancel(id, &session) {
-                let deadline = Deadline::after(Some(patience));
-                thread::sleep(STEP);
-                signals.pending().for_each(drop);
-                while !deadline.has_passed() && signals.pending().next().is_none() {
-                    thread::sleep(STEP);
-                }
+            interrupt.signal.get_or_init(|| signal);
+            interrupt.await_stop(&mut signals, patience);
+            if interrupt.is_stopped.get().is_none() {
+                warn_not_stopped(id, session);
             }
             exit_by(signal);
-        };
-        match thread::Builder::new().name("signals".into()).spawn(watch) {
-            Ok(_) => Ok(Self(received)),
+        })?;
+        Ok(interrupt)
+    }
+
+    pub(super) fn note_accepted(&self) {
+        self.accepted.get_or_init(|| ());
+    }
+
+    /// Ends the process if a signal has arrived.
+    pub(super) fn exit_if_signalled(&self) {
+        if let Some(signal) = self.signal.get() {
+            exit_by(*signal);
+        }
+    }
+
+    fn spawn(
+        self: &Arc<Self>,
+        name: &str,
+        session: &Session,
+        work: impl FnOnce(&Self, &Session) + Send + 'static,
+    ) -> Result<(), Failure> {
+        let (interrupt, session) = (Arc::clone(self), session.share());
+        let thread = thread::Builder::new().name(name.into());
+        match thread.spawn(move || work(&interrupt, &session)) {
+            Ok(_) => Ok(()),
             Err(error) => Err(Failure::other(format!("cannot start a thread: {error}"))),
         }
     }
 
-    pub(super) fn signal(&self) -> Option<i32> {
-        self.0.get().copied()
+    /// Waits for the cancellation, and then for the main thread.
+    fn await_stop(&self, signals: &mut Signals, patience: Duration) {
+        let [last_output, request, hurried_request] =
+            [patience, REQUEST_TIME, CANCEL_TIME_MIN].map(|time| Deadline::after(Some(time)));
+        thread::sleep(STEP);
+        signals.pending().for_each(drop);
+        let mut is_repeated = false;
+        loop {
+            is_repeated |= signals.pending().next().is_some();
+            let is_over = match self.is_stopped.get() {
+                Some(is_stopped) => !is_stopped || is_repeated || last_output.has_passed(),
+                None => request.has_passed() || is_repeated && hurried_request.has_passed(),
+            };
+            if is_over {
+                return;
+            }
+            thread::sleep(STEP);
+        }
     }
 }
 
-pub(super) fn exit_by(signal: i32) -> ! {
+fn exit_by(signal: i32) -> ! {
     // A shell ends its loop or script only if its child has died of `SIGINT`.
     if signal == SIGINT {
         let _is_ignored = emulate_default_handler(signal);

@@ -93,7 +93,10 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     }
     let job = job_of(args, session)?;
     let (id, needs) = (job.id, Need::of(&job).into_iter().collect_set());
-    let (deadline, signals) = (Deadline::after(session.limit()), interrupt::catch()?);
+    let deadline = Deadline::after(session.limit());
+    let kill_after_ms = args.options.kill_after.map_or(KILL_AFTER_MS_DEFAULT, |pause| pause.0);
+    let patience = Duration::from_millis(kill_after_ms).saturating_add(LAST_OUTPUT_TIME);
+    let interrupt = Interrupt::watch(id, patience, session)?;
     let submitted = session.submit(job).map_err(|failure| match failure.exit == Exit::Unknown {
         true => {
             failure.hint(format!("The job may run. To stop it: {} cancel {id}", session.program()))
@@ -104,18 +107,12 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
         narrate(&format!("raftq: nothing was run: job {} has this unique key", submitted.id));
         return Ok(EXIT_OWN_FAILURE);
     }
-    let kill_after_ms = args.options.kill_after.map_or(KILL_AFTER_MS_DEFAULT, |pause| pause.0);
-    let patience = Duration::from_millis(kill_after_ms) + LAST_OUTPUT_TIME;
-    let interrupt = Interrupt::watch(signals, id, patience, session).inspect_err(|_| {
-        cancel(id, session);
-    })?;
+    interrupt.note_accepted();
     workers::warn_unserved(&needs, deadline, session);
     let streamed = Streaming::new(id, session, deadline, out).run().inspect_err(|_| {
         cancel(id, session);
     });
-    if let Some(signal) = interrupt.signal() {
-        interrupt::exit_by(signal);
-    }
+    interrupt.exit_if_signalled();
     Ok(match streamed {
         Ok(streamed) => conclude(&streamed, session),
         Err(Stop { failure, code }) => {
@@ -155,12 +152,14 @@ fn cancel(id: JobId, session: &Session) -> bool {
         Err(_) => false,
     };
     if !is_stopped {
-        let program = session.program();
-        narrate(&format!(
-            "raftq: job {id} may still be running; to stop it: {program} cancel {id}"
-        ));
+        warn_not_stopped(id, session);
     }
     is_stopped
+}
+
+fn warn_not_stopped(id: JobId, session: &Session) {
+    let program = session.program();
+    narrate(&format!("raftq: job {id} may still run; to stop it: {program} cancel {id}"));
 }
 
 fn is_finished(id: JobId, session: &Session) -> bool {

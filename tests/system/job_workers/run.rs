@@ -229,6 +229,21 @@ fn signal_cancels_the_job_and_its_last_output_is_printed() {
 }
 
 #[test]
+fn signal_ends_run_during_an_outage() {
+    let cluster = Cluster::start("run outage", 1, &[]);
+    let mut run = Shell::run(&cluster, "--timeout 1h --kill-after 1h", "echo started; sleep 600");
+    run.wait_for("started\n");
+    cluster.signal(1, "STOP");
+    let status = until("run has exited", || {
+        kill_process(Pid::from_child(&run.child), Signal::TERM).unwrap();
+        run.child.try_wait().unwrap()
+    });
+    cluster.signal(1, "CONT");
+    let [_, stderr] = run.texts();
+    assert!(status.code() == Some(143) && stderr.contains(&format!("cancel {ID}")), "{stderr}");
+}
+
+#[test]
 fn other_endings_have_a_code_and_a_reason() {
     let cluster = Cluster::start("run endings", 1, &["--output-keep", "0"]);
     for (line, expected, reason) in [
