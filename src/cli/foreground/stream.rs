@@ -112,7 +112,8 @@ impl<'a> Streaming<'a> {
     fn print_available(&mut self) -> Result<bool, Failure> {
         let mut has_printed = false;
         while let Some(position) = self.position.as_mut().filter(|_| !self.deadline.has_passed()) {
-            let Ok(piece) = position.read(self.session) else { break };
+            let limit = self.deadline.left_at_most(REQUEST_TIME);
+            let Ok(piece) = position.read_within(limit, self.session) else { break };
             let Piece { dropped, bytes, layout: Some(layout), next } = &piece else { break };
             if bytes.is_empty() {
                 break;

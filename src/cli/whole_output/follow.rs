@@ -5,9 +5,12 @@
 
 use crate::cli::support::exit::Failure;
 use crate::cli::support::session::Session;
-use crate::cli::whole_output::{Position, is_command};
+use crate::cli::whole_output::{Next, Position, is_command};
 use crate::client::output::Heard;
 use crate::types::{Fence, JobId};
+
+/// An offset that stands for the end of an attempt's output.
+const END: u64 = u64::MAX;
 
 /// Receives the events in the order in which they are shown.
 type Show<'a> = &'a mut dyn FnMut(Heard) -> Result<(), Failure>;
@@ -54,10 +57,7 @@ impl<'a> Follower<'a> {
                 return self.show_until(offset.saturating_add(*count), show);
             }
             Heard::End if self.has_files() => {
-                let fence = self.position.map(|position| position.fence);
-                if let Some((_, length)) = self.lengths().find(|it| Some(it.0) == fence) {
-                    self.skips_excerpt = self.show_stored(length, show)?;
-                }
+                self.skips_excerpt = self.show_stored(END, show)?;
                 if self.skips_excerpt {
                     return Ok(());
                 }
@@ -123,7 +123,7 @@ impl<'a> Follower<'a> {
             };
             piece.bytes.truncate(usize::try_from(room).unwrap_or(usize::MAX));
             if piece.bytes.is_empty() {
-                return Ok(false);
+                return Ok(end == END && piece.next == Next::End && piece.dropped == 0);
             }
             if piece.dropped > 0 {
                 self.is_incomplete = true;

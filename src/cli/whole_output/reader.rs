@@ -1,8 +1,10 @@
 //! Reads one attempt's full output in pieces, from the job's record or from its worker's files.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
-use crate::cli::support::exit::{Effect, Failure};
+use crate::cli::support::exit::{Effect, Exit, Failure};
 use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::client::client::CallOptions;
 use crate::jobs::output_layout::Layout;
@@ -45,12 +47,27 @@ impl Position {
         Self { id, fence, offset: 0 }
     }
 
-    /// Reads the piece at this position, without advancing.
+    /// Reads the piece at this position, without advancing. Without `--timeout`, this outlasts an
+    /// outage of the cluster, but not one of the worker.
     pub(in crate::cli) fn read(self, session: &Session) -> Result<Piece, Failure> {
+        match self.read_within(session.limit().unwrap_or(REQUEST_TIME), session) {
+            Err(failure) if failure.exit == Exit::Unreachable && session.limit().is_none() => {
+                session.await_leader(self.id);
+                self.read_within(REQUEST_TIME, session)
+            }
+            piece => piece,
+        }
+    }
+
+    pub(in crate::cli) fn read_within(
+        self,
+        limit: Duration,
+        session: &Session,
+    ) -> Result<Piece, Failure> {
         let Self { id, fence, offset } = self;
         let request =
             Request::ReadFullOutput { id, fence: Some(fence), from: offset, relayed: false };
-        let options = CallOptions::timeout(session.limit().unwrap_or(REQUEST_TIME));
+        let options = CallOptions::timeout(limit);
         let reply = session.told(session.client().call(request, options), Effect::Reads)?;
         let Reply::FullOutput(output) = reply else {
             return Err(Failure::other("a node sent an unexpected response"));

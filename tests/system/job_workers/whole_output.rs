@@ -93,9 +93,11 @@ fn job_token_reads_the_long_result_of_an_input() {
     let args = ["worker", "--commands", "--name", "w", "--output-dir", &dir];
     let _worker = Process::start(&cluster, "w.log", &args, &[("RAFTQ_TOKEN", &token)]);
     let [input, other] = [(); 2].map(|()| submit(&cluster, &[], "seq 100000"));
-    let own = "RAFTQ_TOKEN=invalid raftq result";
-    let script = format!("{own} {input} | wc -l; {own} {other} 2>/dev/null | wc -l");
+    let script = format!(
+        "for verb in result 'logs -f' 'logs --attempt 1'; do for id in {input} {other}; do \
+         RAFTQ_TOKEN=invalid raftq $verb $id 2>/dev/null | wc -l; done; done"
+    );
     cluster.ok(&["wait", &other]);
     let counts = cluster.ok(&["submit", "--wait", "--after", &input, "--", "sh", "-c", &script]);
-    assert_eq!(counts, "100000\n0\n");
+    assert_eq!(counts, "100000\n0\n".repeat(3));
 }
