@@ -15,8 +15,9 @@ use crate::worker::guard::environment::is_private;
 
 pub(super) const FLAG: &str = "here";
 
-/// These variables describe the calling process or its host.
-const LOCAL_NAMES: [&str; 2] = ["_", "HOSTNAME"];
+/// These variables describe the calling process or its host. The last two are encoded copies of
+/// other variables, including secret ones.
+const LOCAL_NAMES: [&str; 4] = ["_", "HOSTNAME", "DIRENV_DIFF", "__MISE_DIFF"];
 
 /// The settings of this client or of an enclosing job, and the exported functions of bash.
 const LOCAL_PREFIXES: [&str; 2] = ["RAFTQ_", "BASH_FUNC_"];
@@ -29,12 +30,50 @@ const SECRET_WORDS: [&str; 11] =
 const SECRET_ENDINGS: [&str; 5] = ["TOKEN", "APIKEY", "ACCESSKEY", "PRIVATEKEY", "WEBHOOK"];
 
 /// ...or if the name contains one of these.
-const SECRET_PARTS: [&str; 6] =
-    ["SECRET", "PASSWORD", "PASSWD", "PASSPHRASE", "CREDENTIAL", "_PWD"];
+const SECRET_PARTS: [&str; 9] = [
+    "SECRET",
+    "PASSWORD",
+    "PASSWD",
+    "PASSPHRASE",
+    "CREDENTIAL",
+    "_PWD",
+    "CONNECTION_STRING",
+    "BW_SESSION",
+    "OP_SESSION_",
+];
+
+/// A value is likely a secret if its lower-case form contains one of these.
+const SECRET_TEXTS: [&str; 11] = [
+    "private key-----",
+    "password=",
+    "passwd=",
+    ";pwd=",
+    "secret=",
+    "token=",
+    "apikey=",
+    "api_key=",
+    "api-key=",
+    "authorization=",
+    "bearer ",
+];
 
 /// Well-known services issue tokens that start with these, and have at least the length below.
-const TOKEN_PREFIXES: [&str; 9] =
-    ["AKIA", "ghp_", "gho_", "github_pat_", "glpat-", "hf_", "sk-", "sk_live_", "xoxb-"];
+const TOKEN_PREFIXES: [&str; 14] = [
+    "AIza",
+    "AKIA",
+    "ASIA",
+    "eyJhbGci",
+    "ghp_",
+    "gho_",
+    "ghs_",
+    "github_pat_",
+    "glpat-",
+    "hf_",
+    "sk-",
+    "sk_live_",
+    "xoxb-",
+    "xoxp-",
+];
 const TOKEN_BYTES_MIN: usize = 20;
 
 pub(super) fn flag() -> Arg {
@@ -113,13 +152,16 @@ fn is_secret(name: &str, value: &str) -> bool {
 
 /// Returns whether a value has a private key, a token or a password, whatever its name.
 fn shows_secret(value: &str) -> bool {
-    let has_password = |after_scheme: &str| {
-        let authority = after_scheme.split(['/', ' ']).next().unwrap_or_default();
-        authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'))
+    let text = value.to_ascii_lowercase();
+    let has_credentials = |(at, _): (usize, &str)| {
+        let (scheme, rest) = text.split_at(at);
+        let authority = rest.split(['/', ' ']).nth(2).unwrap_or_default();
+        // Over HTTPS, a user without a password is usually a token.
+        let is_secret = |user: &str| user.contains(':') || scheme.ends_with("https");
+        authority.rsplit_once('@').is_some_and(|(user, _)| is_secret(user))
     };
-    value.contains("PRIVATE KEY-----")
-        || value.to_ascii_lowercase().contains("password=")
-        || value.split("://").skip(1).any(has_password)
+    SECRET_TEXTS.iter().any(|part| text.contains(part))
+        || text.match_indices("://").any(has_credentials)
         || value.len() >= TOKEN_BYTES_MIN && TOKEN_PREFIXES.iter().any(|it| value.starts_with(it))
 }
 
@@ -132,7 +174,15 @@ mod tests {
         let names = "AWS_SECRET_ACCESS_KEY AWS_ACCESS_KEY_ID HF_TOKEN PGPASSWORD MYSQL_PWD \
                      OPENAI_API_KEY npm_config__authToken DB_PASS API_KEY2 SENTRY_DSN";
         names.split(' ').for_each(|name| assert!(is_secret(name, "/x9q"), "{name}"));
-        for value in ["postgres://me:x@db/app", "host=db Password=x", "ghp_0123456789abcdefghij"] {
+        for value in [
+            "postgres://me:x@db/app",
+            "host=db Password=x",
+            "ghp_0123456789abcdefghij",
+            "https://a/simple https://0123abcd@b/simple",
+            "https://host/hook?access_token=x",
+            "Authorization=Bearer%20x",
+            "eyJhbGciOiJIUzI1NiJ9.e30.x",
+        ] {
             assert!(is_secret("DATABASE", value), "{value}");
         }
     }
@@ -146,6 +196,7 @@ mod tests {
             ("SSH_AUTH_SOCK", "/dev/null"),
             ("HF_TOKEN", ""),
             ("REMOTE", "ssh://git@host:22/a:b@c"),
+            ("INDEX", "https://host/@scope/name"),
             ("CONDA_DEFAULT_ENV", "sk-learn"),
         ] {
             assert!(!is_secret(name, value), "{name}");
