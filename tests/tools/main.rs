@@ -29,6 +29,7 @@ mod needs;
 mod proxies;
 mod python;
 mod resources;
+mod run;
 mod service;
 mod terminal;
 mod users;
@@ -62,6 +63,7 @@ fn main() -> ExitCode {
         job_tokens::tests(),
         launcher::tests(),
         resources::tests(),
+        run::tests(),
         service::tests(),
         terminal::tests(),
         users::tests(),

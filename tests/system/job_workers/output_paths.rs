@@ -8,6 +8,7 @@ use super::run::bash;
 use crate::support::gate::submit;
 use crate::support::harness::{Cluster, until};
 use crate::support::http;
+use crate::support::probe::{Caller, add_token};
 
 const SCRIPT: &str = "echo a; echo b >&2; echo c";
 
@@ -66,4 +67,23 @@ fn bad_path_fails_the_job_before_it_starts() {
     assert!(cluster.ok(&["list", "--json"]).lines().all(|job| job.contains("start_failed")));
     let (code, _, stderr) = bash(&cluster, "raftq submit --payload x --stdout out");
     assert!(code == 2 && stderr.contains("commands only"), "{stderr}");
+}
+
+#[test]
+fn only_a_token_for_commands_can_name_a_path() {
+    let cluster = Cluster::start("paths token", 1, &[]);
+    let caller = Caller::with("web", &add_token(&cluster, "web", &[]));
+    let path = cluster.dir().join("out");
+    for (job, expected) in [
+        (json!({"payload": "x", "stdout": path}), 400),
+        (json!({"payload": "x", "stderr": path}), 400),
+        (json!({"command": ["true"], "stdout": path}), 403),
+    ] {
+        let (status, text) = until("the node knows the token", || {
+            let response = caller.http(cluster.addr(1), "POST /api/v1/jobs", "", &job.to_string());
+            response.ok().filter(|(status, _)| ![401, 503].contains(status))
+        });
+        assert_eq!(status, expected, "{text}");
+    }
+    assert_eq!(cluster.ok(&["list", "--json"]), "");
 }

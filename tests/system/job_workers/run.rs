@@ -30,7 +30,7 @@ const COMMANDS: [&str; 22] = [
     "$R yes | head -1; exit ${PIPESTATUS[0]}",
     "exec $R sh -c 'echo last words; kill -KILL $$'",
     "exec $R sh -c 'kill -TERM $$'",
-    ". venv/bin/activate && $R python -c 'import sys; print(sys.prefix)'",
+    "mkdir -p bin && ln -sf /bin/sh bin/own && PATH=$PWD/bin:$PATH $R own -c 'command -v own'",
     "$R sh -c 'pwd; ls'",
     "ln -sfn . link && cd link && $R sh -c pwd",
     "printf 'b\\na\\n' | $R sort",
@@ -131,7 +131,6 @@ fn external_worker(cluster: &Cluster, name: &str) -> Process {
 }
 
 fn assert_same_as_direct(cluster: &Cluster) {
-    assert_eq!(bash(cluster, "python3 -m venv --without-pip venv").0, 0);
     for line in COMMANDS {
         let (direct_code, direct) = Shell::start(cluster, "", line).end();
         let (code, outputs) = Shell::start(cluster, "raftq run --", line).end();
@@ -181,9 +180,9 @@ fn large_binary_output_survives_a_leader_kill_in_bounded_memory() {
     };
     has_printed(&run, 1);
     let before_kib = peak_kib(run.child.id());
-    middle.open();
-    has_printed(&run, half);
+    has_printed(&run, half / 2);
     cluster.kill(cluster.leader());
+    middle.open();
     has_printed(&run, 2 * half);
     let grown_kib = peak_kib(run.child.id()) - before_kib;
     assert!(grown_kib < 32 << 10, "{grown_kib} KiB");
@@ -256,6 +255,7 @@ fn other_endings_have_a_code_and_a_reason() {
         ("$R seq 100000", 125, "is incomplete"),
         ("$R echo >/dev/full", 125, "cannot write to stdout"),
         ("head -c 65537 random | $R cat", 2, "64 KiB"),
+        ("mkfifo f; raftq run --job-timeout 100ms --stdout f -- true", 124, "timed out"),
         ("raftq run echo", 2, "after two dashes"),
     ] {
         let (code, _, stderr) = bash(&cluster, line);

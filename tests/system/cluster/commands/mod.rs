@@ -22,10 +22,11 @@ fn run(cluster: &Cluster, flags: &[&str], script: &str) -> Said {
     said(cluster.raftq(&[&["submit", "--wait"], flags, &["--", "sh", "-c", script]].concat()))
 }
 
-/// Like `run`, but returns the job's id and JSON.
+/// Like `run`, but returns the job's id and the JSON of its record.
 fn ended(cluster: &Cluster, script: &str) -> (String, Value) {
     let job: Value = serde_json::from_str(&run(cluster, &["--json"], script).1).unwrap();
-    (job["id"].as_str().unwrap().into(), job)
+    let id = job["id"].as_str().unwrap();
+    (id.into(), cluster.json(&["get", id]))
 }
 
 fn by_library(cluster: &Cluster, job: Job) -> JobView {
@@ -131,16 +132,14 @@ fn bytes_that_are_no_text_are_exact_in_json() {
 #[test]
 fn long_output_keeps_its_beginning_and_its_end() {
     let cluster = Cluster::start("long", 1, &[]);
-    let (_, stdout, stderr) = run(&cluster, &[], "seq 5000");
+    let (id, _) = ended(&cluster, "seq 5000");
+    let (_, stdout, _) = said(cluster.raftq(&["result", "--partial", &id]));
     let numbers: Vec<u32> = stdout.lines().map(|line| line.parse().unwrap()).collect();
     assert_eq!((numbers[0], numbers[numbers.len() - 1]), (1, 5000));
     assert_eq!(numbers.windows(2).filter(|pair| pair[0] + 1 != pair[1]).count(), 1);
     assert!(stdout.len() > OUTPUT_BYTES_MAX - 100);
-    assert!(
-        stderr
-            .starts_with(&format!("[raftq: {} bytes of stdout left out]\n", 23_893 - stdout.len())),
-        "{stderr}"
-    );
+    let notice = format!("[raftq: {} bytes of stdout left out]\n", 23_893 - stdout.len());
+    assert!(cluster.ok(&["logs", &id]).contains(&notice));
 
     let (id, job) = ended(&cluster, "seq 50000 >&2; echo 42; seq 50000 >&2");
     assert_eq!((&job["output_cut"], job.get("stdout_cut")), (&json!(true), None));
