@@ -539,14 +539,22 @@ fn ended(
 ) -> Outcome {
     let StopReport { reason, finished, abandoned, .. } = report;
     let count = format!("{finished} jobs done, {abandoned} requeued or revoked");
+    // Without its name, this worker cannot tell the cluster that it has stopped its jobs.
+    let displaced = |failure: Failure| match abandoned {
+        0 => failure,
+        _ => failure.hint(format!(
+            "To restart its stopped jobs before their leases end: {} worker forget {name}",
+            session.program()
+        )),
+    };
     match reason {
         StopReason::Asked => narrate(&format!("raftq: worker {name} has ended: {count}")),
         StopReason::Drained => narrate(&format!("raftq: worker {name} is drained: {count}")),
         StopReason::Superseded => {
-            return Err(Failure::other(format!(
-                "another worker named {name} has started and replaces this one ({count})"
-            ))
-            .hint("Give each worker its own --name, or omit both --name and --data."));
+            let text =
+                format!("another worker named {name} has started and replaces this one ({count})");
+            let advice = "Give each worker its own --name, or omit both --name and --data.";
+            return Err(displaced(Failure::other(text).hint(advice)));
         }
         StopReason::Refused(error) if is_too_old(error, &selection(args, flags)) => {
             return Err(failure_of(error, Effect::Reads, session.target()).hint(
@@ -560,7 +568,7 @@ fn ended(
             // A service manager does not restart after this exit code. Restarts would take the name
             // as soon as its holder loses contact.
             if has_code(Code::AlreadyExists) {
-                return Err(Failure { exit: Exit::Usage, ..failure });
+                return Err(displaced(Failure { exit: Exit::Usage, ..failure }));
             }
             return Err(match flags.commands && has_code(Code::PermissionDenied) {
                 true => failure.hint(
