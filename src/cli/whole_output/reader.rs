@@ -52,7 +52,7 @@ impl Position {
     pub(in crate::cli) fn read(self, session: &Session) -> Result<Piece, Failure> {
         match self.read_within(session.limit().unwrap_or(REQUEST_TIME), session) {
             Err(failure) if failure.exit == Exit::Unreachable && session.limit().is_none() => {
-                session.await_leader(self.id);
+                let _is_readable = session.until_decided(|| session.client().get(self.id)).is_ok();
                 self.read_within(REQUEST_TIME, session)
             }
             piece => piece,
