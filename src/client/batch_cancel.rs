@@ -62,8 +62,17 @@ impl Client {
         queue: Option<QueueName>,
         is_wanted: fn(Status) -> bool,
     ) -> Result<Vec<JobId>, Error> {
-        let limit = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
-        let mut filter = Filter { batch: Some(callback), queue, limit, ..Filter::default() };
+        let filter = Filter { batch: Some(callback), queue, ..Filter::default() };
+        self.listed_ids(filter, is_wanted).await
+    }
+
+    /// Reads all pages of a list, and returns the jobs that have a wanted status.
+    pub(super) async fn listed_ids(
+        &self,
+        mut filter: Filter,
+        is_wanted: fn(Status) -> bool,
+    ) -> Result<Vec<JobId>, Error> {
+        filter.limit = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
         let mut ids = Vec::new();
         loop {
             let page = self.page(filter.clone()).await?;

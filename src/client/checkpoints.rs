@@ -30,7 +30,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been retried.
     pub async fn restart(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.change_jobs(Action::Restart, ids).await
+        self.retry_finding_elements(Action::Restart, ids).await
     }
 
     /// Sends a request that reads or writes checkpoints.

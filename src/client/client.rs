@@ -390,12 +390,12 @@ impl Client {
     }
 
     /// Retries failed or cancelled jobs as if they were new. Returns a result for each job, in
-    /// order.
+    /// order. The id of an array stands for its failed elements.
     ///
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been retried.
     pub async fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.change_jobs(Action::Retry, ids).await
+        self.retry_finding_elements(Action::Retry, ids).await
     }
 
     /// Like [`Client::retry`], but the jobs do not wait for prerequisites, batches or start times.
@@ -406,7 +406,7 @@ impl Client {
         &self,
         ids: &[JobId],
     ) -> Result<Vec<Result<(), Refusal>>, Error> {
-        self.change_jobs(Action::RetryIgnoringAfter, ids).await
+        self.retry_finding_elements(Action::RetryIgnoringAfter, ids).await
     }
 
     /// Ends the delay or backoff of pending jobs, and any hold on their groups. The jobs still wait

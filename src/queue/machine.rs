@@ -341,17 +341,16 @@ impl Machine {
                 Outcome::QueueChanged(self.change_queue(name, *change))
             }
             Command::RetryJob(ids) => {
-                Outcome::Retried(self.retry(ids, RetryMode::default(), events))
+                self.retry_unless_bare_array(ids, RetryMode::default(), events)
             }
             Command::RetryJobIgnoringAfter(ids) => {
                 let mode = RetryMode { ignores_after: true, restarts: false };
-                Outcome::Retried(self.retry(ids, mode, events))
+                self.retry_unless_bare_array(ids, mode, events)
             }
-            &Command::RestartJob(ref ids, ignores_after) => Outcome::Retried(self.retry(
-                ids,
-                RetryMode { ignores_after, restarts: true },
-                events,
-            )),
+            &Command::RestartJob(ref ids, ignores_after) => {
+                let mode = RetryMode { ignores_after, restarts: true };
+                self.retry_unless_bare_array(ids, mode, events)
+            }
             Command::UpdateJobs(ids, correction, for_retry) => Outcome::JobsChanged(
                 ids.iter().map(|id| self.update_job(*id, correction, *for_retry)).collect(),
             ),

@@ -446,9 +446,11 @@ struct CountShape {
 /// retried job could fail again and reappear forever.
 fn all(deed: Operation<'_>, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut dead = all_dead(args, session)?;
-    let total = dead.len() as u64;
     let is_purge = deed == Operation::Purge;
     let skipped = if is_purge { BTreeMap::new() } else { prepare_retry(deed, &mut dead, session)? };
+    // The failed elements of an array are listed too, and their retry extends to the array.
+    dead.retain(|it| is_purge || it.job.options().array_size().is_none());
+    let total = (dead.len() + skipped.len()) as u64;
     let mut progress = Progress::default();
     for (id, why) in &skipped {
         progress.remark(&format!("job {id}: not retried: {why}"));

@@ -19,7 +19,9 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(5);
 pub(super) fn warn<'a>(jobs: impl Iterator<Item = &'a Outline> + Clone, session: &Session) {
     let stored: BTreeSet<_> = jobs.clone().map(|job| job.id).collect();
     let mut doubtful = jobs.filter(|job| {
-        job.options().hold || job.options().after.as_slice().iter().any(|id| !stored.contains(id))
+        // An array reads no inputs.
+        let is_callback = job.options().hold && job.options().array_size().is_none();
+        is_callback || job.options().after.as_slice().iter().any(|id| !stored.contains(id))
     });
     let deadline = Deadline::after(Some(CHECK_TIME_MAX));
     let obstacle = doubtful.find_map(|&Outline { id, .. }| {

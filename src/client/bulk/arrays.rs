@@ -1,22 +1,20 @@
 //! Extends a change of an array to its elements.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::bulk::Results;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::Action;
-use crate::jobs::dependencies::array::HAS_OPEN_ELEMENTS;
-#[cfg(feature = "server")]
+use crate::jobs::dependencies::array::{HAS_OPEN_ELEMENTS, NEEDS_ELEMENTS, element_id};
 use crate::jobs::job::{JobView, Status};
 use crate::types::JobId;
+use crate::wire::message::{Filter, Refusal};
 
 /// The elements that a change of some arrays extends to.
-#[cfg(feature = "server")]
 #[derive(Debug, Default)]
 pub(crate) struct Elements(BTreeMap<JobId, Selected>);
 
-#[cfg(feature = "server")]
 #[derive(Debug)]
 struct Selected {
     /// Whether the change also applies to the array's own job.
@@ -24,7 +22,6 @@ struct Selected {
     ids: Vec<JobId>,
 }
 
-#[cfg(feature = "server")]
 impl Elements {
     pub(crate) fn of(&self, array: JobId) -> &[JobId] {
         self.0.get(&array).map_or(&[], |it| &it.ids)
@@ -41,7 +38,7 @@ impl Elements {
         if self.0.is_empty() {
             return ids.to_vec();
         }
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         ids.iter().flat_map(|id| self.jobs_for(*id)).filter(|id| seen.insert(*id)).collect()
     }
 
@@ -56,6 +53,12 @@ impl Elements {
             refusals.extend(result.err().map(|refusal| (id, refusal)));
         }
         let result_of = |id: &JobId| {
+            if self.jobs_for(*id).next().is_none() {
+                return Err(Refusal::failed_precondition(
+                    "the array has no failed element to retry; an element that was purged or \
+                     never submitted needs a new array",
+                ));
+            }
             let found = self.jobs_for(*id).find_map(|job| Some((job, refusals.get(&job)?.clone())));
             let Some((job, mut refusal)) = found else { return Ok(()) };
             if job != *id {
@@ -107,9 +110,10 @@ impl Client {
     async fn cancel_arrays(&self, arrays: &[JobId]) -> Result<Results, Error> {
         let mut ids = Vec::new();
         for &array in arrays {
-            // A submit may still be adding elements.
-            self.close_batch(array).await?;
-            ids.extend(self.member_ids(array, None, |status| !status.is_final()).await?);
+            // A submit may still be adding elements. Naming the finished elements too costs less
+            // than listing the others.
+            let submitted = self.close_batch(array).await?.submitted();
+            ids.extend((0..submitted).map(|position| element_id(array, position)));
         }
         let elements = ids.len();
         ids.extend(arrays);
@@ -117,23 +121,37 @@ impl Client {
         Ok(results.get(elements..).ok_or_else(unexpected_reply)?.to_vec())
     }
 
-    /// Selects the elements to retry for these arrays: the failed ones, and the
-    /// cancelled ones if `cancelled_too` or if the array itself is cancelled.
-    #[cfg(feature = "server")]
+    /// Retries jobs. The cluster refuses to retry an array without its elements, so other jobs need
+    /// no extra request.
+    pub(in crate::client) async fn retry_finding_elements(
+        &self,
+        action: Action,
+        ids: &[JobId],
+    ) -> Result<Results, Error> {
+        let results = self.change_jobs(action, ids).await?;
+        if !matches!(results.first(), Some(Err(it)) if it.message.starts_with(NEEDS_ELEMENTS)) {
+            return Ok(results);
+        }
+        let elements = self.elements_to_retry(&self.arrays_among(ids).await?, false).await?;
+        let results = self.change_jobs(action, &elements.expand(ids)).await?;
+        Ok(elements.collapse(ids, results))
+    }
+
+    /// Selects the elements to retry for these arrays: the failed ones, and the cancelled ones if
+    /// `cancelled_too` or if the array itself is cancelled.
     pub(crate) async fn elements_to_retry(
         &self,
         arrays: &[(JobId, Status)],
         cancelled_too: bool,
     ) -> Result<Elements, Error> {
         let mut elements = Elements::default();
-        for &(array, status) in arrays {
-            let is_wanted: fn(Status) -> bool = match cancelled_too || status == Status::Cancelled {
-                true => |it| matches!(it, Status::Failed | Status::Cancelled),
-                false => |it| it == Status::Failed,
-            };
-            let ids = self.member_ids(array, None, is_wanted).await?;
+        for &(array, status) in arrays.iter().filter(|(_, it)| *it != Status::Completed) {
+            let mut ids = self.elements_in(array, Status::Failed).await?;
+            if cancelled_too || status == Status::Cancelled {
+                ids.extend(self.elements_in(array, Status::Cancelled).await?);
+            }
             // The failed elements of a pending array can be retried without waiting for the rest.
-            let has_array = status.is_final() || ids.is_empty();
+            let has_array = status.is_final() && !ids.is_empty();
             elements.0.insert(array, Selected { has_array, ids });
         }
         Ok(elements)
@@ -144,14 +162,18 @@ impl Client {
     pub(super) async fn pending_elements(&self, ids: &[JobId]) -> Result<Elements, Error> {
         let mut elements = Elements::default();
         for (array, _) in self.arrays_among(ids).await? {
-            let ids = self.member_ids(array, None, |it| it == Status::Pending).await?;
+            let ids = self.elements_in(array, Status::Pending).await?;
             elements.0.insert(array, Selected { has_array: true, ids });
         }
         Ok(elements)
     }
 
+    async fn elements_in(&self, array: JobId, status: Status) -> Result<Vec<JobId>, Error> {
+        let filter = Filter { batch: Some(array), status: Some(status), ..Filter::default() };
+        self.listed_ids(filter, |_| true).await
+    }
+
     /// Returns the id and status of each of these jobs that is an array.
-    #[cfg(feature = "server")]
     pub(super) async fn arrays_among(&self, ids: &[JobId]) -> Result<Vec<(JobId, Status)>, Error> {
         let array = |job: JobView| job.options?.array_size().map(|_| (job.id, job.status));
         Ok(self.fetch_each(ids, array).await?.into_iter().flatten().flatten().collect())

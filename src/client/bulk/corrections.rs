@@ -1,5 +1,7 @@
 //! Changes the options of existing jobs, alone or as part of a retry.
 
+use std::collections::BTreeSet;
+
 use crate::client::bulk::{Elements, Results, has_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
@@ -17,7 +19,14 @@ impl Client {
         correction: &Correction,
     ) -> Result<Results, Error> {
         let elements = self.pending_elements(ids).await?;
-        let results = self.correct(&elements.expand(ids), correction, false).await?;
+        let (all, named) = (elements.expand(ids), BTreeSet::from_iter(ids));
+        let mut results = self.correct(&all, correction, false).await?;
+        // An element may have started since it was listed, which is like starting just before.
+        for (_, result) in all.iter().zip(&mut results).filter(|(id, _)| !named.contains(id)) {
+            if result.as_ref().is_err_and(|it| it.message.starts_with("the job is ")) {
+                *result = Ok(());
+            }
+        }
         Ok(elements.collapse(ids, results))
     }
 

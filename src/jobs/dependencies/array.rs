@@ -1,7 +1,6 @@
 //! Arrays: batches whose callback runs nothing, and stands for a fixed list of *elements*.
 
 use crate::jobs::options::Options;
-#[cfg(feature = "server")]
 use crate::types::JobId;
 
 /// Maximum number of elements of an array.
@@ -10,9 +9,11 @@ pub(crate) const ELEMENTS_MAX: u32 = 100_000;
 /// How the refusal to cancel an array without its elements starts.
 pub(crate) const HAS_OPEN_ELEMENTS: &str = "the array has unfinished elements";
 
+/// How the refusal to retry an array without its elements starts.
+pub(crate) const NEEDS_ELEMENTS: &str = "an array is retried through its elements";
+
 /// Returns the id of the element at `position`, counted from 0. The ids of an array's elements
 /// share its time, and are consecutive. The multiplication separates arrays with similar ids.
-#[cfg(feature = "server")]
 pub(crate) fn element_id(array: JobId, position: u64) -> JobId {
     const LOW_BITS: u128 = (1 << 80) - 1;
     const MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39d;

@@ -304,15 +304,18 @@ impl Machine {
         if let Some(other) = self.cycle_on_retry(&job, unmet, searches_left) {
             return RetryOutcome::Cycle(other);
         }
+        // An array follows its elements, so an element cannot run if its array cannot be retried.
+        if let Some(array) = self.ended_array_of(&job) {
+            let outcome = self.retry_one(array, RetryMode::default(), searches_left, orphans);
+            if outcome != RetryOutcome::Retried {
+                return outcome;
+            }
+        }
         self.revive(&job, unmet.unfinished | unmet.failed, ignores_after);
         if self.level < Level::ORDERING {
             return RetryOutcome::Retried;
         }
         self.update_block(id);
-        // An array follows its elements, unless another job has taken its unique key.
-        if let Some(array) = self.ended_array_of(&job) {
-            self.retry_one(array, RetryMode::default(), searches_left, orphans);
-        }
         if ignores_after {
             self.ignore_after(id);
         } else if let Some(other) = unmet.purged {

@@ -33,6 +33,22 @@ from ._pool import _Connections, _Lease, _Pool
 
 
 # --- the client (§13) -----------------------------------------------------------------------------------------------
+# How the refusals to change an array without its elements start (§11).
+_HAS_OPEN_ELEMENTS = "the array has unfinished elements"
+_NEEDS_ELEMENTS = "an array is retried through its elements"
+
+
+def _is_refusal(result: Result, start: str) -> bool:
+    return isinstance(result, Refused) and str(result.args[0]).startswith(start)
+
+
+def _element_ids(array: bytes, members: Map) -> List[bytes]:
+    """The ids of the elements that an array has accepted, by the rule of `array_size`."""
+    count = sum(members.get(state, 0) for state in ("open", "completed", "failed", "cancelled"))
+    first = (int.from_bytes(array, "big") + 1) * 0x9E3779B97F4A7C15F39D
+    return [array[:6] + ((first + position) % 2**80).to_bytes(10, "big") for position in range(count)]
+
+
 class _Detour:
     """Requests to a cluster carry `forward`, because its leader cannot be reached and the follower `via` can."""
 
@@ -420,16 +436,41 @@ class Client:
         return unfinished
 
     def cancel(self, ids: Iterable[bytes]) -> Dict[bytes, Result]:
-        """Cancels jobs. Returns `{"status": "cancelled"}` or the error for each id."""
-        return self._in_parts(CANCEL_JOBS, ids)
+        """Cancels jobs, and the elements of arrays. Returns `{"status": "cancelled"}` or the error for each id."""
+        results = self._in_parts(CANCEL_JOBS, ids)
+        arrays = [job_id for job_id, result in results.items() if _is_refusal(result, _HAS_OPEN_ELEMENTS)]
+        # Closing an array stops a submit that is still adding elements.
+        elements = [each for array in arrays for each in _element_ids(array, self.close_batch(array))]
+        cancelled = self._in_parts(CANCEL_JOBS, elements + arrays)
+        return {**results, **{array: cancelled[array] for array in arrays}}
 
     def retry(self, ids: Iterable[bytes], ignore_after: bool = False, restart: bool = False) -> Dict[bytes, Result]:
         """Has jobs that failed or were cancelled tried again. `{}` or the error for each id; not to be repeated.
 
         With `ignore_after`, the jobs wait neither for their prerequisites nor for their start time. With `restart`,
-        they lose their checkpoints, which needs level 8.
+        they lose their checkpoints, which needs level 8. The id of an array stands for its failed elements.
         """
-        return self._in_parts(RESTART_JOBS if restart else RETRY_JOBS, ids, {"ignore_after": True} if ignore_after else None)
+        kind, more = RESTART_JOBS if restart else RETRY_JOBS, {"ignore_after": True} if ignore_after else None
+        results = self._in_parts(kind, ids, more)
+        if not any(_is_refusal(result, _NEEDS_ELEMENTS) for result in results.values()):
+            return results
+        targets = {job_id: self._to_retry(job_id, job) for job_id, job in self.wait(results, 0).items()}
+        retried = self._in_parts(kind, [each for jobs in targets.values() for each in jobs], more)
+        for job_id, jobs in targets.items():
+            outcomes = [retried[each] for each in jobs] or [
+                Refused("the array has no failed element to retry", FAILED_PRECONDITION, "FAILED_PRECONDITION")]
+            results[job_id] = next((outcome for outcome in outcomes if isinstance(outcome, RaftqError)), {})
+        return results
+
+    def _to_retry(self, job_id: bytes, job: Result) -> List[bytes]:
+        """The job itself or, for an array, its failed elements. A cancelled array adds its cancelled elements."""
+        if isinstance(job, RaftqError) or job["status"] == "completed":
+            return [job_id]
+        size = ((job.get("options") or {}).get("setup") or {}).get("array_size")
+        if size is None:
+            return [job_id]
+        statuses = ("failed", "cancelled") if job["status"] == "cancelled" else ("failed",)
+        return [element["id"] for status in statuses for element in self.list(status, limit=size, batch=job_id)]
 
     def checkpoints(self, job_id: bytes) -> List[Map]:
         """A job's saved steps and cursors, in the order of their first saves. Needs level 8."""

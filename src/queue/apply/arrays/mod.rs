@@ -4,9 +4,12 @@
 //! An array accepts its elements only in order, so its count of members tells a client where an
 //! interrupted submit resumes, even if those members were purged.
 
-use crate::jobs::command::Event;
+use std::collections::BTreeSet;
+
+use crate::jobs::bulk::RetryMode;
+use crate::jobs::command::{ChangeError, Event, Outcome};
 use crate::jobs::dependencies::Members;
-use crate::jobs::dependencies::array::element_id;
+use crate::jobs::dependencies::array::{NEEDS_ELEMENTS, element_id};
 use crate::jobs::job::{NewJob, Status};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
@@ -65,6 +68,33 @@ impl Machine {
         self.end(id, end, events);
         // Releasing a pending job would make it ready for a worker, so this comes second.
         self.change(id, |job| job.release_callback(true));
+    }
+
+    /// Retries jobs, unless `ids` has an array but none of its elements. That array would fail
+    /// again at once, so nothing changes, and the client repeats the request with the elements.
+    pub(in crate::queue) fn retry_unless_bare_array(
+        &mut self,
+        ids: &[JobId],
+        mode: RetryMode,
+        events: &mut Vec<Event>,
+    ) -> Outcome {
+        let Some(array) = self.bare_array(ids) else {
+            return Outcome::Retried(self.retry(ids, mode, events));
+        };
+        let reason = format!(
+            "{NEEDS_ELEMENTS}, so no job was retried: add those of {array}, or use `raftq dead \
+             retry`"
+        );
+        Outcome::JobsChanged(vec![Err(ChangeError::Rejected(reason)); ids.len()])
+    }
+
+    fn bare_array(&self, ids: &[JobId]) -> Option<JobId> {
+        let jobs = || ids.iter().filter_map(|id| self.jobs.get(id));
+        let arrays = jobs().filter(|job| job.is_array() && job.status != Status::Completed);
+        let mut arrays = arrays.map(|job| job.id).filter(|id| !self.is_hidden(*id)).peekable();
+        arrays.peek()?;
+        let batches: BTreeSet<JobId> = jobs().filter_map(|job| job.options().batch).collect();
+        arrays.find(|id| !batches.contains(id))
     }
 
     /// Returns the array of an element, if that array has failed or was cancelled.

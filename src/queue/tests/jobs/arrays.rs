@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
-use crate::jobs::command::{Command, Pair, RetryOutcome, StatusUpdate, SubmitOutcome};
+use crate::jobs::command::{Command, Outcome, Pair, RetryOutcome, StatusUpdate, SubmitOutcome};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
@@ -47,6 +47,22 @@ fn an_incomplete_array_never_completes() {
     rig.apply(Command::CloseBatch(id(ARRAY)));
     assert_eq!(rig.status(ARRAY), Status::Failed);
     assert_eq!(rig.error(ARRAY), "only 1 of 3 elements were submitted");
+}
+
+#[test]
+fn a_retry_of_an_array_without_its_elements_changes_nothing() {
+    let rig = &mut array(1, 1);
+    rig.submit_all([command_with(100, Options::default())]);
+    rig.cancel(100);
+    run(rig, 0, false);
+    let Outcome::JobsChanged(results) = rig.apply(Command::RetryJob(vec![id(100), id(ARRAY)]))
+    else {
+        panic!("the request was not rejected")
+    };
+    assert!(matches!(results[..], [Err(_), Err(_)]), "{results:?}");
+    assert_eq!([rig.status(ARRAY), rig.status(100)], [Status::Failed, Status::Cancelled]);
+    let outcome = rig.apply(Command::RetryJob(vec![id(ARRAY), element(0).id]));
+    assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 2]));
 }
 
 #[test]
