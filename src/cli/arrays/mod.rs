@@ -38,7 +38,7 @@ const LISTED_MAX: usize = 10;
 /// Options of `status`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Prints one word per id, in the order given: pending, running, completed, \
-    failed or cancelled. An array is pending until all its elements have finished. A job that \
+    failed or cancelled. An array is running while one of its elements runs. A job that \
     does not exist or was purged is `unknown`, and the exit code is then 3. The status of a job \
     does not affect the exit code.\n\nFor the status of the cluster: raftq cluster status")]
 pub(super) struct StatusArgs {
@@ -56,10 +56,13 @@ pub(super) fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Out
             session.told(session.client().wait(part, Some(Duration::ZERO)), Effect::Reads)?;
         for (&id, job) in part.iter().zip(jobs) {
             match each(job, Effect::Reads) {
-                Ok(job) if session.json() => {
-                    out.json(&ChangedShape::new(id, job.status.as_str()))?
+                Ok(job) => {
+                    let word = status_of(&job, session)?.as_str();
+                    match session.json() {
+                        true => out.json(&ChangedShape::new(id, word))?,
+                        false => out.line(word)?,
+                    }
                 }
-                Ok(job) => out.line(job.status.as_str())?,
                 Err(failure) => {
                     narrate(&format!("raftq: job {id}: {}", failure.message));
                     exit = worse(exit, failure.exit);
@@ -72,6 +75,16 @@ pub(super) fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Out
         }
     }
     out.flush().map(|()| exit)
+}
+
+/// Returns a job's status. An array's own job never runs, but the array does while an element runs.
+fn status_of(job: &JobView, session: &Session) -> Result<Status, Failure> {
+    if job.status.is_final() || counts(job).is_none_or(|(members, _)| members.open == 0) {
+        return Ok(job.status);
+    }
+    let (batch, status) = (Some(job.id), Some(Status::Running));
+    let (running, _) = session.list(Filter { batch, status, limit: 1, ..Filter::default() })?;
+    Ok(if running.is_empty() { job.status } else { Status::Running })
 }
 
 /// Returns the counts and the size of an array.
