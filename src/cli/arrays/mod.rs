@@ -29,7 +29,7 @@ use crate::wire::message::Filter;
 /// How often the progress of an array is read.
 const REFRESH: Duration = Duration::from_millis(500);
 
-/// Maximum failed elements that a summary reads.
+/// A summary stops reading failed elements once it has this many.
 const SUMMARIZED_MAX: u32 = 1000;
 
 /// Maximum errors in a summary, and maximum indexes for each.
@@ -157,10 +157,7 @@ pub(super) fn summarize(job: &JobView, session: &Session) {
     if members.failed == 0 || !job.status.is_final() {
         return;
     }
-    let (status, limit) = (Some(Status::Failed), SUMMARIZED_MAX);
-    let filter = Filter { batch: Some(id), status, limit, ..Filter::default() };
-    // The counts above are the result, so a failed read only shortens the summary.
-    let failed = session.list(filter).map(|(jobs, _)| jobs).unwrap_or_default();
+    let failed = failed_elements(id, session);
     let mut by_error: BTreeMap<&str, Vec<&JobView>> = BTreeMap::new();
     for element in &failed {
         let error = element.error.as_deref().and_then(|it| it.lines().next());
@@ -182,6 +179,21 @@ pub(super) fn summarize(job: &JobView, session: &Session) {
     }
     narrate(&format!("  To list them:  {program} list --batch {id} --status failed"));
     narrate(&format!("  To retry them: {program} dead retry {id}"));
+}
+
+/// Lists an array's first failed elements. A failed read only shortens the summary, because the
+/// counts are the result.
+fn failed_elements(id: JobId, session: &Session) -> Vec<JobView> {
+    let (batch, status) = (Some(id), Some(Status::Failed));
+    let (mut failed, mut has_more) = (Vec::<JobView>::new(), true);
+    while has_more && failed.len() < SUMMARIZED_MAX as usize {
+        let after = failed.last().map(|job| job.id);
+        let filter = Filter { batch, status, after, limit: SUMMARIZED_MAX, ..Filter::default() };
+        let (page, is_partial) = session.list(filter).unwrap_or_default();
+        failed.extend(page);
+        has_more = is_partial;
+    }
+    failed
 }
 
 #[cfg(test)]
