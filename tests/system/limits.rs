@@ -269,6 +269,12 @@ fn check_options(cluster: &Cluster) -> Vec<String> {
     ask(&mut connect(cluster), &Request::SubmitBatch(earlier));
     let limits: &[Limit<'_>] = &[
         ("priority", 9, &|n| plain_option("priority", &json!(n), |it| it.priority = n as u8)),
+        // Only a frame can announce the elements without submitting them.
+        ("array elements", 100_000, &|n| {
+            let setup = Setup { array_size: Some(n as u32), ..Setup::default() };
+            let array = new_job(Options { hold: true, ..with_setup(setup) });
+            Forms::default().frame(Request::SubmitJob(array))
+        }),
         ("retries", 1000, &|n| plain_option("retries", &json!(n), |it| it.retries = n as u32)),
         ("interruptions", 1000, &|n| {
             plain_option("interruptions", &json!(n), |it| it.interruptions = Some(n as u32))

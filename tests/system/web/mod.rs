@@ -1,6 +1,7 @@
 //! The HTTP API, and the pages without a browser.
 
 mod api;
+mod arrays;
 mod corrections;
 pub(crate) mod heartbeats;
 mod pages;

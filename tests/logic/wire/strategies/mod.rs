@@ -199,7 +199,11 @@ fn options() -> impl Strategy<Value = Option<Arc<Options>>> {
         hold,
         ..options
     });
-    prop_oneof![Just(None), whole.prop_map(Options::shared)]
+    let array = (1..=100_000_u32, any::<Option<u64>>()).prop_map(|(size, array_digest)| {
+        let setup = Setup { array_size: Some(size), array_digest, ..Setup::default() }.shared();
+        Options::shared(Options { hold: true, setup, ..Options::default() })
+    });
+    prop_oneof![4 => Just(None), 4 => whole.prop_map(Options::shared), 1 => array]
 }
 
 fn past() -> impl Strategy<Value = AttemptView> {
