@@ -104,6 +104,8 @@ export interface Assignment extends RetryBudget {
   meta?: Record<string, string>;
   group: string | null;
   retries: number;
+  /** The cluster accepts `counts` in the report. That needs level 9. */
+  counts_delays?: boolean;
   has_checkpoints?: boolean;
   timeout_ms?: number | null | undefined;
   kill_after_ms?: number;
@@ -120,7 +122,7 @@ export interface Assignment extends RetryBudget {
 /** The fields of a report that describe how an attempt ended. */
 export type Outcome =
   | { output: string }
-  | { error: string; final?: true; retry_after_ms?: number; hold_group?: true };
+  | { error: string; final?: true; retry_after_ms?: number; hold_group?: true; counts?: true };
 
 /** An item of `GET jobs/ID/inputs`. */
 export interface Input {
@@ -193,16 +195,17 @@ function hasUsedAllDelays(job: Assignment): boolean {
   return attempt - 1 - forgiven - (retries - retries_left) >= RETRY_AFTERS_MAX;
 }
 
-/** The cluster uses no retry for a chosen delay, so the worker counts the attempts itself. */
-function hasUsedAllRetries({ attempt, retries, retries_left, forgiven = 0 }: Assignment): boolean {
-  return retries_left === 0 || attempt - forgiven > retries;
+/** Below level 9, every chosen delay is free, so the worker counts the attempts itself. */
+function hasUsedAllRetries(job: Assignment): boolean {
+  const { attempt, retries, retries_left, counts_delays, forgiven = 0 } = job;
+  return retries_left === 0 || (!counts_delays && attempt - forgiven > retries);
 }
 
-/** Returns whether the cluster counts the outcome as a failure, and not as a request to wait. */
+/** Returns whether the outcome is a failure, and not a request to wait that the job is granted. */
 export function isFailure(job: Assignment, outcome: Outcome): boolean {
   if (!('error' in outcome)) return false;
   if (outcome.retry_after_ms === undefined) return true;
-  return job.at_most_once === true || hasUsedAllDelays(job);
+  return job.at_most_once === true || (!outcome.counts && hasUsedAllDelays(job));
 }
 
 export function failedAttempt(job: Assignment, outcome?: Outcome): FailedAttempt {
@@ -397,6 +400,9 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
       return { error: `${error.message}, but the job has no retry left`, final: true };
     }
     const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
+    if (error.counts && job.counts_delays) {
+      return { error: error.message, retry_after_ms: error.delayMs, counts: true, ...hold };
+    }
     const limit = `; the job has used all of its ${RETRY_AFTERS_MAX} delays`;
     const text = error.message + (hasUsedAllDelays(job) ? limit : '');
     return { error: text, retry_after_ms: error.delayMs, ...hold };

@@ -71,7 +71,7 @@ export class RetryAfter extends Error {
   readonly delayMs: number;
   /** The other jobs of the job's group wait too. */
   readonly holdGroup: boolean;
-  /** The job fails instead if it has already run again as often as its `retries` allow. */
+  /** The delay uses up a retry, and the job fails if none is left. */
   readonly counts: boolean;
 
   constructor(delay: Duration, options: RetryAfterOptions = {}) {

@@ -375,7 +375,7 @@ export class MemoryQueue implements Backend, TestQueue {
       id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
       payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
-      retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
+      retries: job.retries ?? 0, counts_delays: true, at_most_once: job.atMostOnce ?? false,
       slots: job.slots ?? 1, resources: this.#grant(job),
       has_checkpoints: entry.checkpoints.size > 0, kill_after_ms: killAfterMs,
     };
@@ -444,6 +444,9 @@ export class MemoryQueue implements Backend, TestQueue {
       this.#finish(entry, 'completed', null);
     } else if (entry.job.atMostOnce) {
       this.#finish(entry, 'failed', outcome.error);
+    } else if (outcome.retry_after_ms !== undefined && outcome.counts) {
+      entry.failures++;
+      retryIn(outcome.retry_after_ms);
     } else if (outcome.retry_after_ms !== undefined && entry.retryAfters++ < RETRY_AFTERS_MAX) {
       retryIn(outcome.retry_after_ms);
     } else if (++entry.failures > retries || outcome.final) {

@@ -145,6 +145,19 @@ export const CASES: Record<string, Case> = {
     };
   },
 
+  'counted delays and errors share the retries': (app, queue) => {
+    const lasts = new Set<number>();
+    const task = app.task('mixed', { queue, retries: 3, backoff: 1 }, (_: void, job) => {
+      if (job.isLastAttempt) lasts.add(job.attempt);
+      if ([1, 2, 3, 5].includes(job.attempt)) throw new RetryAfter(1, { counts: job.attempt > 2 });
+      throw new Error('planned');
+    });
+    return async () => {
+      const { attempt } = await failure(await task.submit(undefined, { lease: '5m' }));
+      assert.deepEqual([attempt, [...lasts]], [6, [6]]);
+    };
+  },
+
   'an at-most-once job runs again only when it is retried by hand': (app, queue) => {
     let starts = 0;
     const task = app.task('once', { queue, atMostOnce: true, lease: '1m' }, () => {

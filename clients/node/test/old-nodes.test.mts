@@ -3,8 +3,9 @@
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 
-import { App } from 'raftq';
+import { App, RetryAfter } from 'raftq';
 
+import { failure } from './behaviour.mjs';
 import { startRelay } from './relay.mjs';
 import { Cluster, latch, quiet, stopAll, work } from './support.mjs';
 
@@ -40,4 +41,18 @@ test('a job gets the whole grace if its node does not mark interruption limits',
   const stop = work(t, app, { grace: '1m' });
   await stopped.opened;
   assert.equal((await job.info()).status, 'completed');
+});
+
+test('the worker counts delays itself if the cluster does not', async (t) => {
+  const relay = await startRelay(t, cluster.addrs[0] ?? '');
+  relay.reshape = (body) => body.replaceAll('"counts_delays"', '"unknown"');
+  const app = new App({ addrs: relay.address, logger: quiet });
+  const task = app.task('counted', { queue: 'counted', retries: 2, lease: '5m' }, () => {
+    throw new RetryAfter(1, { counts: true });
+  });
+  work(t, app);
+  assert.equal((await failure(await task.submit())).attempt, 3);
+  // An older node rejects the unknown key.
+  const delays = relay.calls.filter(({ body }) => body.includes('"retry_after_ms"'));
+  assert.deepEqual(new Set(delays.map(({ body }) => body.includes('"counts"'))), new Set([false]));
 });

@@ -65,6 +65,8 @@ class Outcome(NamedTuple):
     """Whether the attempt has ended between two steps, because its worker is stopping."""
     is_unstarted: bool = False
     """Whether the task was never called, because it had no process."""
+    counts: bool = False
+    """Whether the delay uses a retry."""
 
 
 class TaskError(Exception):
@@ -236,8 +238,9 @@ def _encode_result(task: BaseTask[..., Any], value: object) -> bytes:
 
 
 def _has_retry(context: Context) -> bool:
-    """The cluster uses no retry for a chosen delay, so the worker counts the attempts itself."""
-    return context.retries_left > 0 and context.attempt - context._forgiven <= context._retries
+    """Below level 9, every chosen delay is free, so the worker counts the attempts itself."""
+    is_within = context._counts_delays or context.attempt - context._forgiven <= context._retries
+    return context.retries_left > 0 and is_within
 
 
 def failure(
@@ -253,13 +256,15 @@ def failure(
         error = max(leaves, key=lambda each: each.seconds)
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
         text = f"retry after {error.seconds:g} s" + (_excerpt(f": {reason}") if reason else "")
-        if any(getattr(each, "counts", False) for each in leaves) and not has_retry:
+        counts = any(getattr(each, "counts", False) for each in leaves)
+        if counts and not has_retry:
             text += "; the job has no retry left"
             return Outcome(error=text, final=True, traceback=_traceback(raised))
         return Outcome(
             error=text,
             retry_after_ms=round(error.seconds * 1000),
             hold_group=any(each.hold_group for each in leaves),
+            counts=counts,
         )
     finals = [each for each in errors if isinstance(each, Final) or is_final(each, raised)]
     error = (finals or errors)[0]

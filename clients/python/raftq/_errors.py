@@ -24,7 +24,7 @@ def failed_prerequisite(error: str) -> bytes | None:
 class RetryAfter(_core.RetryAfter):
     """Raise this in a task to run the job again after a delay, without using up a retry.
 
-    With `counts`, the job fails instead once it has run again as often as its `retries` allow.
+    With `counts`, it does use up a retry, and the job fails if none is left.
     With `hold_group`, the other jobs of the job's group also wait. Unlike the class of raftq.py,
     this one accepts any `Duration`.
     """

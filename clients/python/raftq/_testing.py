@@ -184,6 +184,7 @@ class MemoryQueue:
             _stored_meta=request["meta"],
             _can_postpone=job.postponements < RETRY_AFTERS_MAX and not at_most_once,
             _retries=request.get("retries", 0),
+            _counts_delays=True,
             _at_most_once=at_most_once,
             _store=store,
             _kill_after=request.get("kill_after_ms", KILL_AFTER_MS) / 1000,
@@ -232,8 +233,13 @@ class MemoryQueue:
         request = job.request
         if outcome.error is None:
             return self._finish(job, "completed", None)
-        if outcome.retry_after_ms is not None and job.postponements < RETRY_AFTERS_MAX:
-            job.postponements += 1
+        if outcome.retry_after_ms is not None and (
+            outcome.counts or job.postponements < RETRY_AFTERS_MAX
+        ):
+            if outcome.counts:
+                job.failures += 1
+            else:
+                job.postponements += 1
             delay_ms = outcome.retry_after_ms
             if outcome.hold_group and "group" in request:
                 self._held_until_ms[job.group] = self._now_ms + delay_ms

@@ -164,6 +164,7 @@ class TaskWorker:
             _stored_meta=job.meta,
             _can_postpone=job._can_postpone,
             _retries=job.retries,
+            _counts_delays=job._counts_delays,
             _at_most_once=job.at_most_once,
             _store=ClusterStore(self._client, job),
             _kill_after=job._kill_after,
@@ -193,7 +194,7 @@ class TaskWorker:
         if error is not None:
             release(error)
             del error  # The frames of its cause lead back to this one.
-        return Report(
+        report = Report(
             stdout=outcome.result,
             stderr=job_log.contents(),
             error=outcome.error,
@@ -201,6 +202,8 @@ class TaskWorker:
             retry_after_ms=outcome.retry_after_ms,
             hold_group=outcome.hold_group and job.group is not None,
         )
+        report._counts = outcome.counts and job._counts_delays
+        return report
 
     def _attempt(
         self, job: Job, context: Context, job_log: JobLog

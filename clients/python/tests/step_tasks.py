@@ -267,6 +267,15 @@ def deliver(path: Path, progresses: bool) -> None:
     raise raftq.RetryAfter("1ms", "502", counts=True)
 
 
+def mix_failures(path: Path) -> None:
+    job = raftq.current()
+    note(path, job.retries_left)
+    if job.attempt in (1, 2, 3, 5):
+        raise raftq.RetryAfter("1ms", counts=job.attempt > 2)
+    raise OSError
+
+
+MIXING = everywhere(mix_failures, retries=3)
 DELIVERING = everywhere(deliver, retries=5)
 RESUMING = [*everywhere(resume, retries=1), *everywhere(aresume, retries=1)]
 STALLING = everywhere(stall, retries=1)

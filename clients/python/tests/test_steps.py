@@ -87,6 +87,14 @@ class Everywhere:
                     outcomes = words(path.with_suffix(".outcomes"))
                     self.assertEqual(outcomes, ["retrying"] * (attempts - 1) + ["failed"])
 
+    def test_counted_delays_and_errors_share_the_retries(self):
+        for task in tasks.MIXING:
+            with self.subTest(task.name):
+                self.failure(task.submit(path := self.new_path()))
+                self.assertEqual(words(path), list("333210"))
+                outcomes = words(path.with_suffix(".outcomes"))
+                self.assertEqual(outcomes, ["retrying"] * 5 + ["failed"])
+
     def test_parallel_steps_run_once(self):
         for task in tasks.PARALLEL:
             with self.subTest(task.name):

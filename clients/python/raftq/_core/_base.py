@@ -123,7 +123,7 @@ _KIND_LEVELS = {RUN_NOW: 7, CHANGE_GROUP_RULES: 7, LIST_GROUPS: 7, READ_INPUTS: 
 _BULK_ACTIONS = {CANCEL_JOBS: "cancel", RETRY_JOBS: "retry", RUN_NOW: "run_now", PURGE_JOBS: "purge",
                  RESTART_JOBS: "restart"}
 _LEVEL_NEEDED_MAX = max(*OPTION_LEVELS.values(), *_KIND_LEVELS.values())  # `level_of` must not exceed it
-_NEXT_STEP_KEYS = {"final", "retry_after_ms", "hold_group"}  # of a report (§12); they need level 7
+_NEXT_STEP_KEYS = {"final", "retry_after_ms", "hold_group", "counts"}  # of a report (§12); from level 7
 _REQUEUE_KEYS = {"interrupted", "unstarted"}  # of a report; they need level 8
 EXIT_TRY_LATER = 75
 # Errors (§10)

@@ -742,6 +742,8 @@ class Report:
     `stdout` is the result, and must fit in the job's `keep_output`. `stderr` is a log, of which the end is kept.
     """
 
+    _counts = False  # whether the delay uses a retry; only for a job with `_counts_delays`
+
     def __init__(self, stdout: bytes = b"", stderr: bytes = b"", error: Optional[str] = None, final: bool = False,
                  retry_after_ms: Optional[int] = None, hold_group: bool = False) -> None:
         if not isinstance(stdout, bytes) or not isinstance(stderr, bytes) or not isinstance(error, (str, type(None))):
@@ -777,4 +779,6 @@ def report_body(job: bytes, fence: int, report: Report, keep_output: int) -> Map
         body["final"] = True
     elif report.retry_after_ms is not None:
         body.update(retry_after_ms=report.retry_after_ms, hold_group=report.hold_group)
+        if report._counts:
+            body["counts"] = True
     return body

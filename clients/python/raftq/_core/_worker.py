@@ -176,6 +176,7 @@ class Job:
         self.group: Optional[str] = sent.get("group")
         self.retries: int = sent.get("retries", 0)
         self.retries_left: int = sent.get("retries_left", 0)
+        self._counts_delays: bool = sent.get("counts_delays", False)
         self.meta: Dict[str, str] = sent.get("meta") or {}
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
         self.keep_output: int = sent.get("keep_output") or OUTPUT_BYTES_MAX
