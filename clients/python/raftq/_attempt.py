@@ -47,6 +47,9 @@ _WAITING = ": waiting for another version"
 
 _GROUP = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
 
+# These say that a step was stopped or postponed, whatever `retry_on` lists.
+_NEVER_FINAL = (asyncio.CancelledError, AttemptEnded, RetryAfter, WorkerStopping)
+
 
 class Outcome(NamedTuple):
     """How an attempt ended. It has completed if `error` is None."""
@@ -171,8 +174,8 @@ def run_attempt(
             raise
         if context._has_yielded:
             return Outcome(has_yielded=True), None
-        finals = (it for it in context._late_errors if isinstance(it, (Final, task._final_on)))
-        error = next(finals, error)
+        if context._late_errors:
+            error = decisive_error(task, context, error)
         return failure(error, task._is_final, _has_retry(context)), error
     finally:
         context._late_errors = ()
@@ -188,8 +191,25 @@ async def _as_main_task(coroutine: Awaitable[Any], context: Context) -> Any:
     context._main_task = asyncio.current_task()
     try:
         return await coroutine
+    except BaseException:
+        context._has_returned = True  # A step may fail before the worker's thread wakes up.
+        raise
     finally:
         context._main_task = None
+
+
+def decisive_error(
+    task: BaseTask[..., Any], context: Context, raised: BaseException
+) -> BaseException:
+    """Returns the task's exception, unless only a step that outlasted the task had a final one.
+    A retry would run that step again."""
+    for error in (raised, *context._late_errors):
+        for leaf in _leaves(error):
+            if isinstance(leaf, _NEVER_FINAL):
+                continue
+            if isinstance(leaf, Final) or task._is_final(leaf, error):
+                return error
+    return raised
 
 
 def release(error: BaseException) -> None:

@@ -154,7 +154,8 @@ class Context:
         if "_steps" in self.__dict__:
             self._steps_left_running = self._ledger.scope.close()
             if not self._steps_left_running:
-                del self.__dict__["_steps"]  # The cycle would keep the arguments and saved values.
+                # The cycle would keep the arguments and saved values.
+                self.__dict__.pop("_steps", None)
 
     def _detached(self) -> Context:
         """Returns a copy that can be sent to another process."""

@@ -170,7 +170,9 @@ class Scope:
         context = self._context
         deadline = time.monotonic() + context._kill_after
         with self._lock:
-            while self._has_calls() and time.monotonic() < deadline and not context._is_overdue():
+            while self._has_calls() and time.monotonic() < deadline:
+                if self._is_closed or context._is_overdue():
+                    break
                 self._changed.wait(CANCEL_CHECK_S)
             self._is_closed = True
             for run in self._runs:

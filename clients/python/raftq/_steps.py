@@ -257,9 +257,11 @@ class Ledger:
             raise
 
     def _fail(self, run: Run, error: BaseException) -> None:
-        """Ends a run, and keeps its error if the task can no longer receive it."""
+        """Ends a run, and keeps its error if the task can no longer receive it. The error of an
+        abandoned step may only be a result of its cancellation."""
         context = self._context
-        if not run.parent and (context._has_returned or run.holds_cancellation):
+        is_late = context._has_returned or run.holds_cancellation
+        if is_late and not run.parent and not run.is_abandoned:
             with self._lock:
                 context._late_errors += (error,)
         self.scope.end(run)

@@ -1,6 +1,7 @@
 """The application of test_scope.py. Its tasks record their effects in files."""
 
 import asyncio
+import builtins
 import contextlib
 import decimal
 import gc
@@ -147,20 +148,43 @@ async def times_out_threads() -> list[str]:
     return fired
 
 
-async def is_declined_late() -> None:
+async def fail_late(error: BaseException) -> None:
     job, has_failed = raftq.current(), asyncio.Event()
 
     async def charge() -> None:
         await has_failed.wait()
         while not job._has_returned:
             await asyncio.sleep(0.01)
-        raise raftq.Final("declined")
+        raise error
 
     async def mail() -> None:
         has_failed.set()
         raise OSError
 
     await asyncio.gather(job.astep("charge", charge), job.astep("mail", mail))
+
+
+async def is_declined_late() -> None:
+    await fail_late(raftq.Final("declined"))
+
+
+async def fails_late_in_a_group() -> None:
+    error: Exception = raftq.Final("declined")
+    if sys.version_info >= (3, 11):
+        error = builtins.ExceptionGroup("charges", [OSError(), error])
+    await fail_late(error)
+
+
+async def has_a_late_key_error() -> None:
+    await fail_late(KeyError("declined"))
+
+
+async def is_postponed_late() -> None:
+    await fail_late(raftq.RetryAfter(1))
+
+
+async def is_cancelled_late() -> None:
+    await fail_late(asyncio.CancelledError())
 
 
 async def leaves_a_step(path: Path) -> None:
@@ -409,7 +433,9 @@ FAILING_SIBLINGS = everywhere(
     sibling_fails, asibling_fails, cancels_a_thread, cancels_a_coroutine, retries=1
 )
 TIMING_OUT = everywhere(times_out_threads, kill_after="200ms")
-DECLINED = everywhere(is_declined_late, retries=3)
+DECLINED = everywhere(is_declined_late, fails_late_in_a_group, retries=3)
+DECLINED += everywhere(has_a_late_key_error, retries=3, retry_on=OSError)
+STOPPED_LATE = everywhere(is_postponed_late, is_cancelled_late, retries=1, retry_on=OSError)
 LEAVING = everywhere(leaves_a_step, kill_after="100ms")
 RESUMING = everywhere(in_steps, in_asteps, with_cursor, with_acursor, nested)
 RESUMING.append(with_two_cursors)

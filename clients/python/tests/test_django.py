@@ -440,6 +440,24 @@ class Results(unittest.TestCase):
                 self.assertEqual(seen, [("FAILED", kinds.get(how, raftq.Final))])
                 self.assertEqual(seen, [(result.status, result.errors[-1].exception_class)])
 
+    def test_the_signal_waits_for_a_step_that_outlasts_the_failure(self):
+        seen = []
+
+        def receive(task_result, **_):
+            seen.append((task_result.attempts, task_result.errors[-1].exception_class))
+
+        signals.task_finished.connect(receive)
+        self.addCleanup(signals.task_finished.disconnect, receive)
+        for task in (shop.fail_first, shop.fail_first_async):
+            for is_declined, expected in (True, (1, raftq.Final)), (False, (2, KeyError)):
+                with self.subTest(task.name, is_declined=is_declined), shop.app.testing() as jobs:
+                    seen.clear()
+                    result = task.enqueue(is_declined)
+                    jobs.run(check=False)
+                    result.refresh()
+                    self.assertEqual(seen, [expected])
+                    self.assertEqual((result.attempts, result.errors[-1].exception_class), expected)
+
     def test_a_failing_receiver_does_not_change_the_outcome(self):
         def receive(**_):
             raise KeyError

@@ -48,6 +48,14 @@ class Everywhere:
                 )
                 self.assertEqual(job.info().attempt, 1)
 
+    def test_a_step_that_is_stopped_late_prevents_no_retry(self):
+        for task in tasks.STOPPED_LATE:
+            with self.subTest(task.name):
+                self.assertRaisesRegex(
+                    raftq.JobFailed, "OSError", (job := task.submit()).result, DEADLINE_S
+                )
+                self.assertEqual(job.info().attempt, 2)
+
     def test_a_step_is_cancelled_after_kill_after(self):
         for task in tasks.LEAVING:
             with self.subTest(task.name):

@@ -4,9 +4,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import inspect
+import os
 import time
 import traceback
 from collections.abc import Callable
@@ -15,10 +17,11 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from .._attempt import _encode_result, _has_retry, _is_last, failure
+from .._attempt import _encode_result, _has_retry, _is_last, decisive_error, failure
 from .._backend import request_limit
 from .._context import current
 from .._core import Map, RaftqError
+from .._threads import Threads
 from . import app
 from ._api import api_of
 from ._history import Attempt, earlier_attempts
@@ -37,6 +40,7 @@ def wrap(task: Any, name: str) -> Callable[..., Any]:
         try:
             value = attempt.storable(task.func(*attempt.start(), *args, **kwargs))
         except BaseException as error:
+            attempt.end_steps()
             if attempt.fail(error):
                 attempt.send_finished()
             raise
@@ -51,6 +55,7 @@ def wrap(task: Any, name: str) -> Callable[..., Any]:
             context = await sync_to_async(attempt.start)()
             value = attempt.storable(await task.func(*context, *args, **kwargs))
         except BaseException as error:
+            await attempt.aend_steps()
             if attempt.fail(error):
                 await sync_to_async(attempt.send_finished)()
             raise
@@ -66,6 +71,7 @@ class _Run:
 
     def __init__(self, declared: Any, name: str) -> None:
         self._job = job = current()
+        self._pid = os.getpid()
         self._api = api_of(declared)
         self._result = stored_result(declared, app._tasks[name]._signature, job, job._stored_meta)
         self._task = app._find(job) or app._tasks[name]
@@ -100,8 +106,21 @@ class _Run:
         update(self._result, status="SUCCESSFUL", finished_at=timezone.now(), _return_value=value)
         return True
 
+    def end_steps(self) -> None:
+        """Waits for the steps of a failed task. They can still fail the job, or restore its
+        retries."""
+        if os.getpid() == self._pid and not self._is_over():
+            self._job._end_steps()
+
+    async def aend_steps(self) -> None:
+        """Waits in a new thread, because the steps may need the query thread and the executor."""
+        self._job._has_returned = True
+        if "_steps" in vars(self._job) and not self._is_over():
+            await asyncio.wrap_future(Threads(1).submit(self.end_steps))
+
     def fail(self, error: BaseException) -> bool:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
+        error = decisive_error(self._task, self._job, error)
         outcome = failure(error, self._task._is_final, _has_retry(self._job))
         if self._is_over() or not _is_last(self._job, outcome):
             return False

@@ -6,14 +6,16 @@ import asyncio
 import gc
 import importlib
 import os
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import django
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.utils import timezone, translation
-from raftq import Final, RetryAfter, current
+from raftq import Context, Final, RetryAfter, current
 from raftq.django import app
 
 tasks = importlib.import_module("django.tasks" if django.VERSION >= (6,) else "django_tasks")
@@ -159,6 +161,34 @@ def steps_in_transaction() -> None:
             time.sleep(0.05)
         job.step("second", query, "SELECT 2")
         job.cursor("rows", 0).save(1)
+
+
+def settle_late(job: Context, started: threading.Event, is_declined: bool) -> None:
+    started.set()
+    while not job._has_returned:
+        time.sleep(0.01)
+    if is_declined:
+        raise Final("declined")
+
+
+def leave_step(is_declined: bool) -> None:
+    """Starts a step that settles after the task has ended. A later attempt leaves none."""
+    job, started = current(), threading.Event()
+    if job.attempt == 1:
+        ThreadPoolExecutor(1).submit(job.step, "charge", settle_late, job, started, is_declined)
+        started.wait()
+
+
+@tasks.task
+def fail_first(is_declined: bool) -> None:
+    leave_step(is_declined)
+    raise KeyError("mail")
+
+
+@tasks.task
+async def fail_first_async(is_declined: bool) -> None:
+    await asyncio.to_thread(leave_step, is_declined)
+    raise KeyError("mail")
 
 
 @tasks.task
