@@ -271,15 +271,17 @@ class _Child:
         return None
 
     def _notify(self, context: Context) -> None:
-        if context._is_cancelled():
+        is_cancelled = context._is_cancelled()
+        # The process must know of a stop before the cancellation that results from it.
+        if not self._was_stopped and context._is_stopping():
+            self._was_stopped = True
+            self._stop.send(None)
+        if is_cancelled:
             if context._is_overdue():
                 raise _Overdue
             if not self._was_cancelled:
                 self._was_cancelled, self.is_reusable = True, False
                 self._cancel.send(context._timeout_error())
-        if not self._was_stopped and context._is_stopping():
-            self._was_stopped = True
-            self._stop.send(None)
 
     def cause_of_death(self) -> str:
         self.has_exited(1)

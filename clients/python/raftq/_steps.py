@@ -181,8 +181,12 @@ class Ledger:
         return self._finished(run, codec, value)
 
     def _is_withdrawn(self) -> bool:
-        """Whether the job was cancelled or has lost its lease. A timeout still allows saves."""
-        return self._context._is_cancelled() and not self._context._timeout_error()
+        """Whether the job was cancelled or has lost its lease. A timeout and the end of the grace
+        period still allow saves."""
+        context = self._context
+        if not context._is_cancelled():
+            return False
+        return context._is_overdue() or not (context._is_stopping() or context._timeout_error())
 
     async def _call_in_thread(
         self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map

@@ -342,6 +342,29 @@ async def acleans_up(path: Path) -> None:
         note(path, "cleaned")
 
 
+async def has_two_effects(path: Path) -> None:
+    job = raftq.current()
+
+    def first() -> None:
+        note(path, "first")
+        wait_for(path, ".go")
+
+    async def work() -> None:
+        try:
+            await asyncio.to_thread(first)
+        except asyncio.CancelledError:
+            note(path, "cancelled")
+            raise
+        note(path, "second")
+
+    step = asyncio.ensure_future(job.astep("work", work))
+    try:
+        await asyncio.shield(step)
+    finally:
+        step.cancel()  # The test can then release the thread.
+        path.with_suffix(".ended").touch()
+
+
 async def races() -> list[str]:
     """Returns the order in which the steps return in the second attempt."""
     job, has_won = raftq.current(), asyncio.Event()
@@ -442,6 +465,7 @@ RESUMING.append(with_two_cursors)
 REFUNDING = everywhere(refunds, refunds_after_gather, refunds_after_group)
 OUTLASTING = everywhere(outlasts_timeout, timeout="1s", retries=1)
 CLEANING = everywhere(cleans_up, acleans_up)
+TWO_EFFECTS = everywhere(has_two_effects)
 RACING = everywhere(races, retries=1)
 INTERRUPTING = [*everywhere(times_out_a_save), alarms_a_save]
 HOARDING = everywhere(hoards, ahoards)

@@ -94,6 +94,12 @@ class ClusterCase(Case):
         return list(zip(kinds, paths, jobs))
 
 
+def release(path):
+    """Lets the thread of `has_two_effects` return, after its step was cancelled."""
+    until(path.with_suffix(".ended").exists, "the cancellation")
+    path.with_suffix(".go").touch()
+
+
 class InCluster(Everywhere, ClusterCase):
     siblings = tasks.FAILING_SIBLINGS
 
@@ -114,6 +120,14 @@ class InCluster(Everywhere, ClusterCase):
         for task, path, job in self.start(tasks.CLEANING, "started"):
             job.cancel()
             until(lambda path=path: "cleaned" in words(path), f"{task.name} to clean up")
+
+    def test_a_cancelled_job_does_not_continue_its_step(self):
+        for task, path, job in self.start(tasks.TWO_EFFECTS, "first"):
+            with self.subTest(task.name):
+                job.cancel()
+                release(path)
+                until(lambda path=path: len(words(path)) > 1, "the step to end")
+                self.assertEqual(words(path), ["first", "cancelled"])
 
     def test_an_interrupted_save_returns_its_value_to_the_next_call(self):
         started = self.start(tasks.INTERRUPTING, "working")
@@ -170,6 +184,18 @@ class Workers(ClusterCase):
         for path in paths:
             path.with_suffix(".go").touch()
         self.assertEqual(old.wait(DEADLINE_S), 0)
+
+    def test_a_step_that_waits_for_a_thread_is_saved_after_the_grace(self):
+        old = self.worker("hasty", "--grace=0")
+        started = self.start(tasks.TWO_EFFECTS, "first")
+        old.terminate()
+        for _, path, _ in started:
+            release(path)
+        self.assertEqual(old.wait(DEADLINE_S), 0)
+        for task, path, job in started:
+            self.addCleanup(job.cancel)
+            saved = [each.name for each in job.checkpoints()]
+            self.assertEqual((words(path), saved), (["first", "second"], ["work"]), task.name)
 
     def test_a_deploy_runs_no_error_handling(self):
         old = self.worker("refunding", "--grace=1m")
