@@ -314,6 +314,34 @@ test('a deploy reaches no catch block, in any branch', async (t) => {
   assert.deepEqual(events, ['start', 'start', 'old wait']);
 });
 
+test("a step's error during a deploy fails the attempt, and does not requeue it", async (t) => {
+  const app = new App({ logger: quiet });
+  const options = { queue: 'declined', ...patient };
+  const task = app.task('declined', options, async (_: void, job) => {
+    const waiting = latch();
+    const charge = job.step('charge', async () => {
+      await waiting.opened;
+      throw new Final('declined');
+    });
+    const ship = async () => {
+      await job.step('pack', () => void stop());
+      const next = job.step('ship', () => null);
+      // `ship` now waits for `charge`, in order to requeue the job.
+      await sleep(0);
+      waiting.open();
+      await next;
+    };
+    await Promise.all([charge, ship()]);
+  });
+  const job = await task.submit();
+  const stopped = latch();
+  app.onStop(stopped.open);
+  const stop = work(t, app, { grace: '1m' });
+  await stopped.opened;
+  const { status, error } = await job.info();
+  assert.deepEqual([status, error, await saved(job)], ['failed', 'Final: declined', ['pack']]);
+});
+
 test("a requeued attempt's signal aborts when the grace ends", async (t) => {
   const signals: AbortSignal[] = [];
   await throughDeploy(t, { queue: 'signal' }, '1s', async (job, deploy) => {
