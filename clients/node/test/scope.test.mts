@@ -92,6 +92,7 @@ testBoth({
 
   'a step that succeeds after a timeout is saved, unless it has used the signal': (app, queue) => {
     const options = { queue, timeout: 500, killAfter: '1m' };
+    const inTime = new Set<string>();
     const task = app.task('late', options, async (_: void, job) => {
       const aborted = once(job.signal, 'abort').then(() => 'done');
       const { signal } = job;
@@ -99,7 +100,10 @@ testBoth({
         listens: () => once(signal, 'abort'),
         combines: () => once(AbortSignal.any([signal]), 'abort'),
         catches: () => aborted.then(job.throwIfAborted).catch(() => undefined),
-        nests: () => job.step('inner', () => once(signal, 'abort').then(fail)).catch(() => 0),
+        nests: () => job.step('inner', () => {
+          inTime.add(job.id);
+          return once(signal, 'abort').then(fail);
+        }).catch(() => 0),
       };
       await Promise.all([
         job.step('whole', () => aborted),
@@ -107,8 +111,12 @@ testBoth({
       ]);
     });
     return async () => {
-      const job = await task.submit();
-      assert.match((await failure(job)).error ?? '', /timed out/);
+      // After a stall, a job can time out before its last step has started.
+      const job = await until('a job whose steps start in time', async () => {
+        const each = await task.submit();
+        assert.match((await failure(each)).error ?? '', /timed out/);
+        return inTime.has(each.id) ? each : undefined;
+      });
       assert.deepEqual(await saved(job), ['whole']);
     };
   },

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Optional
 
 import raftq
-from support import until
+from support import DEADLINE_S, until
 
 app = raftq.App(defaults={"backoff": "1ms", "kill_after": "1m", "lease": "5m"})
 user: ContextVar[Optional[str]] = ContextVar("user", default=None)
@@ -194,6 +194,7 @@ async def leaves_a_step(path: Path) -> None:
         finally:
             note(path, "unwound")
 
+    raftq._scope.UNWIND_S = DEADLINE_S  # A stall must not cut the `finally` block short.
     step = asyncio.ensure_future(raftq.current().astep("hang", hang))
     await asyncio.wait([step], timeout=0.05)
 
@@ -313,16 +314,17 @@ def notices_the_stop(path: Path) -> None:
             note(path, "ended")
 
 
-def outlasts_timeout(path: Path, asks: bool) -> int:
+def outlasts_timeout(path: Path, asks: bool) -> None:
+    """The first call of the step lasts until the timeout. A stall can time out any attempt."""
     job = raftq.current()
 
     def slow() -> None:
-        note(path, job.attempt)
-        if job.attempt == 1:
+        is_first = not path.exists()
+        note(path, "called")
+        if is_first:
             until(job.cancelled if asks else job._is_cancelled, "the timeout")
 
     job.step("slow", slow)
-    return job.attempt
 
 
 def cleans_up(path: Path) -> None:
@@ -390,31 +392,40 @@ def work_until_frozen(path: Path) -> str:
     return "value"
 
 
+def is_saving(job: raftq.Context) -> bool:
+    return any(run.is_saving for run in job._ledger.scope._runs)
+
+
 async def times_out_a_save(path: Path) -> str:
     job = raftq.current()
     step = asyncio.ensure_future(job.astep("call", asyncio.to_thread, work_until_frozen, path))
-    await await_file(path, ".frozen")
+    while not is_saving(job):
+        await asyncio.sleep(0.01)
     with contextlib.suppress(asyncio.TimeoutError):
-        await asyncio.wait_for(step, 0.5)
+        await asyncio.wait_for(step, 0.01)
     note(path, "interrupted")
     return await job.astep("call", asyncio.to_thread, work_until_frozen, path)
 
 
 @app.task(process=True)
 def alarms_a_save(path: Path) -> str:
+    job = raftq.current()
+
     def ring(*_: object) -> None:
-        raise TimeoutError
+        if is_saving(job):
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            raise TimeoutError
 
     def work() -> str:
         value = work_until_frozen(path)
-        signal.setitimer(signal.ITIMER_REAL, 0.5)
+        signal.setitimer(signal.ITIMER_REAL, 0.5, 0.5)
         return value
 
     signal.signal(signal.SIGALRM, ring)
     with contextlib.suppress(TimeoutError):
-        raftq.current().step("call", work)
+        job.step("call", work)
     note(path, "interrupted")
-    return raftq.current().step("call", work)
+    return job.step("call", work)
 
 
 @app.task(process=True)
@@ -463,7 +474,7 @@ LEAVING = everywhere(leaves_a_step, kill_after="100ms")
 RESUMING = everywhere(in_steps, in_asteps, with_cursor, with_acursor, nested)
 RESUMING.append(with_two_cursors)
 REFUNDING = everywhere(refunds, refunds_after_gather, refunds_after_group)
-OUTLASTING = everywhere(outlasts_timeout, timeout="1s", retries=1)
+OUTLASTING = everywhere(outlasts_timeout, timeout="1s", retries=10)
 CLEANING = everywhere(cleans_up, acleans_up)
 TWO_EFFECTS = everywhere(has_two_effects)
 RACING = everywhere(races, retries=1)

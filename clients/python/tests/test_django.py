@@ -56,6 +56,7 @@ def setUpModule():
     global cluster, shop, views, raftq_django, signals, exceptions
     cluster = Cluster(os.environ["RAFTQ"])
     unittest.addModuleCleanup(cluster.close)
+    cluster.cli("cluster", "limits", "--lease", "5m")  # A starved worker keeps its attempts.
     port = cluster.enter_context(postgres())
     cluster.env.update(PGPORT=str(port), DJANGO_SETTINGS_MODULE="django_site.settings")
     cluster.start_worker("worker", "raftq.django", "--slots", "2", ROLE="worker")

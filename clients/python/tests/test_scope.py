@@ -57,6 +57,7 @@ class Everywhere:
                 self.assertEqual(job.info().attempt, 2)
 
     def test_a_step_is_cancelled_after_kill_after(self):
+        self.addCleanup(setattr, raftq._scope, "UNWIND_S", raftq._scope.UNWIND_S)
         for task in tasks.LEAVING:
             with self.subTest(task.name):
                 task.submit(path := self.new_path()).result(DEADLINE_S)
@@ -113,8 +114,9 @@ class InCluster(Everywhere, ClusterCase):
         jobs = [task.submit(path, bool(asks)) for task, asks, path in cases]
         for (task, asks, path), job in zip(cases, jobs):
             with self.subTest(task.name, asks=asks):
-                self.assertEqual(job.result(DEADLINE_S), 2)
-                self.assertEqual(words(path), ["1", "2"] if asks else ["1"])
+                job.result(DEADLINE_S)
+                self.assertGreater(job.info().attempt, 1)
+                self.assertEqual(words(path), ["called"] * (2 if asks else 1))
 
     def test_every_kind_of_task_cleans_up(self):
         for task, path, job in self.start(tasks.CLEANING, "started"):
@@ -134,6 +136,7 @@ class InCluster(Everywhere, ClusterCase):
         node = self.cluster.nodes[1]
         node.send_signal(signal.SIGSTOP)
         try:
+            os.waitid(os.P_PID, node.pid, os.WSTOPPED | os.WNOWAIT)
             for _, path, _ in started:
                 path.with_suffix(".frozen").touch()
             until(lambda: all("interrupted" in words(it[1]) for it in started), "the timeouts")

@@ -25,6 +25,10 @@ def gathered(calls):
     return asyncio.run(run())
 
 
+async def release(event):
+    event.set()
+
+
 class Order(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -56,7 +60,10 @@ class Order(unittest.TestCase):
 
     def test_the_last_replacement_wins_and_requests_are_shared(self):
         task = self.task.options(unique=lambda number: number % 5, replace=True)
-        jobs = gathered(task.asubmit(n, "x" * 600_000 * (n == 7)) for n in range(1000))
+        go = threading.Event()
+        self.before = lambda *_: not go.wait(DEADLINE_S)  # A stall must not separate the calls.
+        calls = [task.asubmit(n, "x" * 600_000 * (n == 7)) for n in range(1000)]
+        *jobs, _ = gathered([*calls, release(go)])
         pending = self.app.client.list("pending", task.queue)
         self.assertEqual({job["id"].hex() for job in pending}, {job.id for job in jobs[-5:]})
         for key in range(5):
@@ -125,12 +132,10 @@ class Order(unittest.TestCase):
             ok = {"ok": {"id": bytes(16), "created": True}}
             return numbers == [1, 2] and {"results": [{"refused": {"code": FULL.code}}, ok]}
 
-        async def release():
-            go.set()
-
         self.before = respond
         first = task.asubmit(0, "x" * 600_000)  # too large to share its request
-        _, rejected, accepted, _ = gathered([first, task.asubmit(1), task.asubmit(2), release()])
+        calls = [first, task.asubmit(1), task.asubmit(2), release(go)]
+        _, rejected, accepted, _ = gathered(calls)
         self.assertEqual((rejected.code, accepted.id, self.accepted), (FULL.code, "0" * 32, [0]))
 
     def test_an_old_submit_leaves_its_request_the_time_for_a_response(self):

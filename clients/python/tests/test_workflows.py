@@ -134,6 +134,7 @@ class InCluster(InMemory):
     def setUpClass(cls):
         cluster = Cluster(os.environ["RAFTQ"])
         cls.addClassCleanup(cluster.close)
+        cluster.cli("cluster", "limits", "--lease", "5m")  # A starved worker keeps its attempts.
         cluster.start_worker("worker", "workflow_tasks", RAFTQ_TOKEN=cluster.token("worker"))
         environment = {**cluster.env, "RAFTQ_TOKEN": cluster.token("submitter", "tasks")}
         cluster.enter_context(mock.patch.dict(os.environ, environment, clear=True))

@@ -16,12 +16,13 @@ from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.utils import timezone, translation
 from raftq import Context, Final, RetryAfter, current
-from raftq.django import app
+from raftq.django import _running, app
 
 tasks = importlib.import_module("django.tasks" if django.VERSION >= (6,) else "django_tasks")
 
 if os.environ.get("ROLE"):
     gc.disable()  # It would close leaked connections at a time of its own choosing.
+    _running.HISTORY_S = 60  # A stall must not hide the earlier attempts.
 
 
 def query(sql: str) -> Any:
