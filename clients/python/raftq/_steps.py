@@ -89,7 +89,9 @@ class Ledger:
                     if run.holds_cancellation:
                         raise asyncio.CancelledError
             result = await asyncio.wrap_future(saving)
-            await self._wait_for_turn(math.inf)
+            # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
+            if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
+                await self._wait_for_turn(math.inf)
             return self._returned(run, result)
         except BaseException:
             self._used.discard(name)
