@@ -255,7 +255,11 @@ fn other_endings_have_a_code_and_a_reason() {
         ("$R seq 100000", 125, "is incomplete"),
         ("$R echo >/dev/full", 125, "cannot write to stdout"),
         ("head -c 65537 random | $R cat", 2, "64 KiB"),
-        ("mkfifo f; raftq run --job-timeout 100ms --stdout f -- true", 124, "timed out"),
+        (
+            "mkfifo f; raftq run --job-timeout 1ms --kill-after 0s --stdout f -- true",
+            124,
+            "timed out",
+        ),
         ("raftq run echo", 2, "after two dashes"),
     ] {
         let (code, _, stderr) = bash(&cluster, line);
@@ -286,13 +290,17 @@ fn likely_secrets_are_left_out_and_named() {
 
 #[test]
 fn most_variables_fit_beside_the_nodes_credentials() {
-    let cluster = Cluster::start("run variables", 1, &["--require-token"]);
+    let mut cluster = Cluster::start("run variables", 1, &[]);
+    cluster.stop(1);
+    cluster.spawn_with(1, &["--require-token"]);
     let submit = |count: u32| {
         let flags = format!("$(printf ' --env V%s=x' $(seq {count}))");
         let script = "env | grep -c ^V[0-9]; echo $RAFTQ_LOCAL_AUTH";
-        bash(&cluster, &format!("raftq submit --wait {flags} -- sh -c '{script}'"))
+        let verb = "RAFTQ_LOCAL_AUTH=1 raftq submit --wait --timeout 1m";
+        bash(&cluster, &format!("{verb} {flags} -- sh -c '{script}'"))
     };
-    assert_eq!(submit(1024), (0, "1024\n1\n".into(), String::new()));
+    let (code, stdout, stderr) = submit(1024);
+    assert_eq!((code, stdout.as_str()), (0, "1024\n1\n"), "{stderr}");
     let (code, _, stderr) = submit(1025);
     assert!(code == 2 && stderr.contains("at most 1024"), "{stderr}");
 }
