@@ -27,7 +27,7 @@ use crate::replica::membership::routes::Route;
 use crate::replica::view::View;
 use crate::tasks;
 use crate::transport::dns::Names;
-use crate::types::{Index, NodeId, Term};
+use crate::types::{Index, NodeId, Term, Ticks};
 use crate::wire::peer::PeerMessage;
 use crate::wire::peer::condition::Condition;
 
@@ -193,6 +193,11 @@ impl Net {
             return true;
         }
         self.send(to, message)
+    }
+
+    /// Returns when the latest bytes of an incomplete message arrived from a node.
+    pub(crate) fn latest_arrival(&self, from: NodeId) -> Option<Ticks> {
+        self.ctx.lanes.arrivals.latest_from(from)
     }
 
     /// Sends this node's condition to every peer that supports it.

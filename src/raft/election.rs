@@ -230,10 +230,10 @@ impl Raft {
         (last_term, last_index) >= (self.log.last_term(), self.log.last_index())
     }
 
-    /// Returns whether this node is the leader or has a live leader. A leader is live if its last
-    /// message arrived within the minimum election timeout.
+    /// Returns whether this node is the leader or has a live leader. A leader is live if anything
+    /// has arrived from it within the minimum election timeout.
     fn has_live_leader(&self) -> bool {
-        let silence = self.now - self.leader_seen;
+        let silence = self.now.saturating_sub(self.leader_heard());
         self.role == Role::Leader
             || (self.leader.is_some() && silence < self.config.election_ticks_min)
     }

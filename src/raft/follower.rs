@@ -8,7 +8,11 @@ use crate::raft::core::{Raft, Role};
 use crate::raft::effects::Offer;
 use crate::raft::message::{AppendOutcome, Entry, Message, SnapshotMeta};
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Index, NodeId, Term};
+use crate::types::{Index, NodeId, TICK_MS, Term, Ticks};
+
+/// An incomplete message replaces heartbeats for at most this long. Its bytes may come from buffers
+/// that outlive the leader.
+const ARRIVAL_TICKS_MAX: u64 = 1_000 / TICK_MS;
 
 /// The fields of [`Message::AppendEntries`].
 #[derive(Debug)]
@@ -57,6 +61,8 @@ pub(super) struct FollowerState {
     sent_at: Option<u64>,
     /// An acknowledgement must be sent even if nothing new is durable.
     must_ack: bool,
+    /// When a part of the leader's next message last arrived.
+    arrived_at: u64,
 }
 
 impl FollowerState {
@@ -71,8 +77,16 @@ impl FollowerState {
         rename: impl Fn(u64) -> u64,
         into: &mut H,
     ) {
-        let Self { verified_index, session, round, sent_match, sent_round, sent_at, must_ack } =
-            self;
+        let Self {
+            verified_index,
+            session,
+            round,
+            sent_match,
+            sent_round,
+            sent_at,
+            must_ack,
+            arrived_at: _,
+        } = self;
         (verified_index, round, sent_match, sent_round, must_ack).hash(into);
         (sent_at.map(|at| at == now), rename(*session)).hash(into);
     }
@@ -116,6 +130,23 @@ impl Raft {
         }
     }
 
+    /// Counts a part of the leader's next message as a heartbeat, because a full link can delay or
+    /// drop the heartbeats themselves. `at` and `now` are on the caller's clock, and `now` is the
+    /// time of the last tick.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node has links"))]
+    pub(crate) fn record_arrival(&mut self, from: NodeId, at: Ticks, now: Ticks) {
+        let at = (self.now + at.0).saturating_sub(now.0).min(self.leader_seen + ARRIVAL_TICKS_MAX);
+        if self.role == Role::Follower && self.leader == Some(from) && at > self.leader_heard() {
+            self.election_deadline += at - self.leader_heard();
+            self.following.arrived_at = at;
+        }
+    }
+
+    /// Returns when anything last arrived from the leader. That can be after the last tick.
+    pub(super) fn leader_heard(&self) -> u64 {
+        self.leader_seen.max(self.following.arrived_at)
+    }
+
     /// Accepts `from` as the leader of the current or a later term. Returns false if that term
     /// already has another leader.
     fn follow(&mut self, from: NodeId, term: Term) -> bool {
@@ -126,7 +157,7 @@ impl Raft {
         }
         self.become_follower(term, Some(from));
         self.record_leader_while_healing(from);
-        self.leader_seen = self.now;
+        (self.leader_seen, self.following.arrived_at) = (self.now, 0);
         self.reset_election_timer();
         let now = self.now;
         if let Some(peer) = self.peer_mut(from) {
@@ -329,5 +360,41 @@ impl Raft {
         let verified = self.following.verified_index.max(meta.index);
         self.following.verified_index = verified.max(self.commit_index);
         self.following.must_ack = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::config::{Boot, Config, ELECTION_TICKS_MAX};
+    use crate::raft::message::{Configuration, Voter};
+
+    /// Returns node 2, just after a heartbeat from node 1.
+    fn follower() -> Raft {
+        let voter = |id| Voter { id: NodeId(id), addr: format!("node-{id}:7101"), dir: None };
+        let voters = (1..=3).map(voter).collect();
+        let boot = Boot::empty(Configuration { voters, ..Configuration::default() });
+        let mut raft = Raft::new(Config::new(NodeId(2)), boot, 1);
+        assert!(raft.follow(NodeId(1), Term(1)));
+        raft
+    }
+
+    /// Returns for how many ticks the leader is kept, if bytes arrive from `from` until `until`.
+    fn ticks_with_leader(from: NodeId, until: u64) -> u64 {
+        let mut raft = follower();
+        while raft.leader().is_some() {
+            raft.record_arrival(from, Ticks(until.min(raft.now + 1)), Ticks(raft.now));
+            raft.tick(Ticks(1));
+        }
+        raft.now
+    }
+
+    #[test]
+    fn election_timeout_starts_at_the_last_byte_from_the_leader() {
+        let timeout = ticks_with_leader(NodeId(1), 0);
+        assert!(timeout <= ELECTION_TICKS_MAX);
+        assert_eq!(ticks_with_leader(NodeId(1), 40), 40 + timeout);
+        assert_eq!(ticks_with_leader(NodeId(1), u64::MAX), ARRIVAL_TICKS_MAX + timeout);
+        assert_eq!(ticks_with_leader(NodeId(3), u64::MAX), timeout);
     }
 }

@@ -1,10 +1,12 @@
 //! Counts the bytes that have arrived from each peer but are no complete message yet. This node
-//! reports them, so that a leader can tell a slow link from a stalled one.
+//! reports them, so that a leader can tell a slow link from a stalled one. They also show a
+//! follower that its leader is alive.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::types::NodeId;
+use crate::clock;
+use crate::types::{NodeId, Ticks};
 use crate::wire::peer::condition::Links;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +18,13 @@ pub(in crate::net) enum Source {
 
 /// The counts of all connections that are waiting for more bytes.
 #[derive(Clone, Debug, Default)]
-pub(in crate::net) struct Arrivals(Arc<Mutex<BTreeMap<Source, u64>>>);
+pub(in crate::net) struct Arrivals(Arc<Mutex<BTreeMap<Source, Count>>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    bytes: u64,
+    changed_at: Ticks,
+}
 
 impl Arrivals {
     pub(in crate::net) fn counter(&self, source: Source) -> Counter {
@@ -24,7 +32,7 @@ impl Arrivals {
     }
 
     pub(in crate::net) fn add_to(&self, links: &mut Links) {
-        for (source, bytes) in self.counts().iter() {
+        for (source, Count { bytes, .. }) in self.counts().iter() {
             match source {
                 Source::Link(from) => links.partial_bytes.push((*from, *bytes)),
                 Source::Snapshot => links.snapshot_bytes = Some(*bytes),
@@ -32,7 +40,12 @@ impl Arrivals {
         }
     }
 
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<Source, u64>> {
+    /// Returns when the latest bytes of an incomplete message arrived from a node.
+    pub(in crate::net) fn latest_from(&self, id: NodeId) -> Option<Ticks> {
+        self.counts().get(&Source::Link(id)).map(|count| count.changed_at)
+    }
+
+    fn counts(&self) -> MutexGuard<'_, BTreeMap<Source, Count>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -51,8 +64,8 @@ impl Counter {
         if std::mem::replace(&mut self.bytes, bytes) == bytes {
             return;
         }
-        match bytes {
-            Some(bytes) => self.arrivals.counts().insert(self.source, bytes),
+        match bytes.map(|bytes| Count { bytes, changed_at: clock::ticks() }) {
+            Some(count) => self.arrivals.counts().insert(self.source, count),
             None => self.arrivals.counts().remove(&self.source),
         };
     }

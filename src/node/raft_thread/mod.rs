@@ -85,6 +85,11 @@ impl RaftThread {
         if self.storage.take_lack_of_space() {
             replica.snapshot_did_not_fit();
         }
+        if let Some(leader) = replica.raft().leader().filter(|id| *id != replica.raft().id())
+            && let Some(at) = self.net.latest_arrival(leader)
+        {
+            replica.record_arrival(leader, at);
+        }
         let leader_totals = replica.raft().own_term_applied().then(|| replica.machine().totals());
         let output = replica.turn(Turn { now: clock::ticks(), wall: clock::wall() }, inputs);
         for (from, dir, condition) in self.outlets.conditions.try_iter() {

@@ -54,6 +54,11 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Records that a part of a message arrived at the time `at`. Call this before a turn.
+    pub(crate) fn record_arrival(&mut self, from: NodeId, at: Ticks) {
+        self.raft.record_arrival(from, at, self.now);
+    }
+
     pub(super) fn watch_progress(&mut self) {
         let (raft, links) = (&self.raft, &mut self.health.links);
         let commit_index = raft.commit_index();

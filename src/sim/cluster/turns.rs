@@ -74,6 +74,7 @@ impl World {
 
     /// Runs a turn with all queued inputs, and more turns while the replica has work.
     pub(super) fn turns(&mut self, id: NodeId) -> Result<(), Violation> {
+        self.record_arrivals(id);
         loop {
             let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
             let turn = Turn { now: node.ticks(self.now), wall: node.wall(self.now) };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::sim::event::EventKind;
 use crate::sim::world::World;
-use crate::types::NodeId;
+use crate::types::{NodeId, TICK_MS, Ticks};
 use crate::wire::peer::condition::Links;
 
 /// A stalling link passes only this much of a message.
@@ -135,6 +135,22 @@ impl World {
         self.uplinks.is_step_due = !self.uplinks.queues.is_empty();
         if self.uplinks.is_step_due {
             self.later(STEP_MS, EventKind::Transmit);
+        }
+    }
+
+    /// Tells a node about the incomplete messages that have just advanced.
+    pub(super) fn record_arrivals(&mut self, id: NodeId) {
+        let is_incomplete = |(link, queue): &(&Connection, &Queue)| {
+            link.to == id && !link.is_bulk && queue.sent_bytes > 0
+        };
+        let queues = self.uplinks.queues.iter().filter(is_incomplete);
+        let ages: Vec<_> = queues.map(|(link, it)| (self.name(link.from), it.stalled_ms)).collect();
+        let now = self.now;
+        let Some(node) = self.node(id) else { return };
+        let ticks = node.ticks(now);
+        let Some(replica) = &mut node.replica else { return };
+        for (from, age_ms) in ages {
+            replica.record_arrival(from, Ticks(ticks.0.saturating_sub(age_ms / TICK_MS)));
         }
     }
 
