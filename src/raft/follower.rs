@@ -368,12 +368,14 @@ mod tests {
     use super::*;
     use crate::raft::config::{Boot, Config, ELECTION_TICKS_MAX};
     use crate::raft::message::{Configuration, Voter};
+    use crate::types::ClusterId;
 
     /// Returns node 2, just after a heartbeat from node 1.
     fn follower() -> Raft {
         let voter = |id| Voter { id: NodeId(id), addr: format!("node-{id}:7101"), dir: None };
         let voters = (1..=3).map(voter).collect();
-        let boot = Boot::empty(Configuration { voters, ..Configuration::default() });
+        let cluster = ClusterId([1; 16]);
+        let boot = Boot::empty(Configuration { cluster, voters, ..Configuration::default() });
         let mut raft = Raft::new(Config::new(NodeId(2)), boot, 1);
         assert!(raft.follow(NodeId(1), Term(1)));
         raft
