@@ -168,7 +168,9 @@ impl<W> Replica<W> {
         findings.retain(|it| !is_follower || it.node == Some(own));
         let mut former = std::mem::take(&mut self.health.known);
         for finding in findings {
-            let key = (finding.kind.clone(), finding.node);
+            // A saturated link waits for one node after another, which is still one condition.
+            let node = finding.node.filter(|_| finding.kind != kinds::SATURATED);
+            let key = (finding.kind.clone(), node);
             let is_logged = match former.remove(&key) {
                 Some(true) => true,
                 // An election or a restart is normal, unless it lasts.
