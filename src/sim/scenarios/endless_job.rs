@@ -14,6 +14,9 @@ use crate::types::Level;
 
 const ENDLESS_MS: u64 = 3_600_000;
 
+/// The first short job lasts until others are waiting.
+const FIRST_MS: u64 = 1_000;
+
 /// The range of a short job's duration.
 const SHORT_MS: std::ops::Range<u64> = 150..450;
 
@@ -39,17 +42,18 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.wait_until("the endless job does not start", &|machine| {
         machine.status_of(endless) == Some(Status::Running)
     })?;
-    let (deadline, mut large) = (scenario.world.now + WAIT_MS_MAX, None);
+    // This job goes to the idle worker, which then lacks more than a quarter.
+    scenario.submit_sleep("large", FIRST_MS, needing_mib(1300))?;
+    let large = scenario.submit_sleep("large", SHORT_MS.start, needing_mib(4096))?;
+    let deadline = scenario.world.now + WAIT_MS_MAX;
     loop {
         let machine = scenario.world.leader_machine().ok_or("there is no leader")?;
-        if large.is_some_and(|id| machine.status_of(id) != Some(Status::Pending)) {
+        if machine.status_of(large) != Some(Status::Pending) {
             return Ok(());
         }
         if machine.counts().pending < BACKLOG {
             let ms = scenario.rng.u64(SHORT_MS);
             scenario.submit_sleep("large", ms, needing_mib(1300))?;
-        } else if large.is_none() {
-            large = Some(scenario.submit_sleep("large", SHORT_MS.start, needing_mib(4096))?);
         }
         scenario.poll(deadline, "a large job starves behind an endless job")?;
     }
