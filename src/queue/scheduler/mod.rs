@@ -82,8 +82,9 @@ pub(crate) fn schedule_with(
     while pairs.len() < most {
         match round.next_choice() {
             Some(Choice::Start(pair)) => pairs.push(pair),
-            Some(Choice::Reserve) => {}
-            None => break,
+            // Reservations matter only to the starts that follow them.
+            Some(Choice::Reserve) if round.may_start_any() => {}
+            Some(Choice::Reserve) | None => break,
         }
     }
     pairs

@@ -115,6 +115,9 @@ pub(super) struct OpenLine<'a> {
     ungrouped_target: Option<Target<'a>>,
     /// The same for the first of `groups`.
     group_target: Option<Target<'a>>,
+    /// Set if the next jobs can only reserve. That stays so until the claims of the pool or the
+    /// version of the quota change, so another pool's reservation costs this line no search.
+    reserves_at: Option<(u64, u64)>,
 }
 
 impl<'a> OpenLine<'a> {
@@ -134,6 +137,7 @@ impl<'a> OpenLine<'a> {
             groups: BTreeMap::new(),
             ungrouped_target: None,
             group_target: None,
+            reserves_at: None,
         }
     }
 
@@ -161,12 +165,17 @@ impl<'a> OpenLine<'a> {
             groups,
             ungrouped_target: None,
             group_target: None,
+            reserves_at: None,
         })
     }
 
     /// Finds the next jobs and their targets. Returns `false` if there is none.
     pub(super) fn refresh(&mut self, quota: &mut Quota<'a>, workers: &mut Workers<'a>) -> bool {
         let Source { lane, pool, .. } = self.source;
+        let version = (workers.claims(pool), quota.version());
+        if self.reserves_at == Some(version) {
+            return true;
+        }
         let has_groups = !self.groups.is_empty() || self.unexamined.peek().is_some();
         if self.ungrouped.first.is_none() && !has_groups {
             return false;
@@ -179,6 +188,8 @@ impl<'a> OpenLine<'a> {
         let plain = lane.size.is_plain().then_some(any);
         self.ungrouped_target = plain.or_else(|| self.ungrouped.find(self.source, workers));
         self.group_target = self.find_group(quota, workers, plain);
+        let mut targets = [self.ungrouped_target, self.group_target].into_iter().flatten();
+        self.reserves_at = targets.all(|it| it.is_reserving).then_some(version);
         self.key().is_some()
     }
 

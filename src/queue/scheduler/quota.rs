@@ -97,6 +97,11 @@ impl<'a> Quota<'a> {
         self.is_limited.then_some(self.room)
     }
 
+    /// Returns a number that changes whenever a job takes or reserves a part of the quota.
+    pub(super) fn version(&self) -> u64 {
+        self.room
+    }
+
     /// Returns whether a limit or a rate applies to the jobs of a group.
     pub(super) fn is_scarce(&self, group: Option<&GroupName>) -> bool {
         self.is_limited || group.is_some() && !self.rules.is_empty()

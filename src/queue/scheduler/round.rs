@@ -110,6 +110,11 @@ impl<'a> Round<'a> {
         round
     }
 
+    /// See [`Workers::may_start_any`].
+    pub(super) fn may_start_any(&mut self) -> bool {
+        self.workers.may_start_any()
+    }
+
     pub(super) fn into_workers(self) -> Workers<'a> {
         self.workers
     }

@@ -44,6 +44,8 @@ struct Pool<'a> {
     search: Option<Search<'a>>,
     /// Created when a job first fits nowhere.
     models: Option<Models<'a>>,
+    /// How many of the pool's jobs reserve.
+    claims: u64,
 }
 
 /// The unexamined workers of a pool of sized jobs.
@@ -108,6 +110,8 @@ fn any_may_fit(machine: &Machine, hashed: &[Point]) -> bool {
 pub(super) struct Workers<'a> {
     machine: &'a Machine,
     pools: Vec<Pool<'a>>,
+    /// How many of the first pools are known to have no job that fits.
+    full_pools: usize,
     has_sizes: bool,
     /// The workers that the pools of plain jobs have not examined, best first.
     rest: Iter<'a, Place, CachedRoom>,
@@ -134,12 +138,14 @@ impl<'a> Workers<'a> {
             unfit: Vec::new(),
             search: None,
             models: None,
+            claims: 0,
         };
         let pools: Vec<_> = demands.map(pool).collect();
         let has_sizes = pools.iter().any(|pool| !pool.demand.size.is_plain());
         Self {
             machine,
             pools,
+            full_pools: 0,
             has_sizes,
             rest: machine.registry.free_places().iter(),
             candidates: Candidates::new(machine, alive, proposed, has_sizes),
@@ -168,6 +174,19 @@ impl<'a> Workers<'a> {
             return self.least_loaded(pool).is_some();
         }
         known.smallest.clone().iter().any(|point| self.target(pool, point).is_some())
+    }
+
+    /// Returns `false` if no job of any pool fits now, so that jobs could only reserve.
+    pub(super) fn may_start_any(&mut self) -> bool {
+        while self.full_pools < self.pools.len() && self.least_loaded(self.full_pools).is_none() {
+            self.full_pools += 1;
+        }
+        self.full_pools < self.pools.len()
+    }
+
+    /// Returns how many jobs of a pool reserve.
+    pub(super) fn claims(&self, pool: usize) -> u64 {
+        self.pools.get(pool).map_or(0, |pool| pool.claims)
     }
 
     /// Returns what a job of a pool can do.
@@ -281,7 +300,8 @@ impl<'a> Workers<'a> {
 
     /// Lets a job reserve workers, after its [`Target`] said that it may.
     pub(super) fn reserve(&mut self, pool: usize, job: JobId, size: Size) {
-        if let Some(Pool { demand, models: Some(models), .. }) = self.pools.get_mut(pool) {
+        if let Some(Pool { demand, models: Some(models), claims, .. }) = self.pools.get_mut(pool) {
+            *claims += 1;
             models.claim(&size);
             self.reservations.add(job, *demand, size);
         }

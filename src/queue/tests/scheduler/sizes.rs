@@ -266,6 +266,26 @@ fn small_job_passes_large_ones_without_a_search_of_all_workers() {
 }
 
 #[test]
+fn round_is_linear_in_the_lines_that_wait() {
+    // Below level 9, each size has its own line.
+    let examined = |sizes: u64| {
+        let mut fleet = Fleet::unchecked();
+        fleet.rig = Rig::at(Level::RESILIENCE).unchecked();
+        fleet.register("a", &host(1000, &[("mem", 1000)]));
+        fleet.submit("q", mem(999));
+        fleet.start();
+        fleet.submit_all((0..sizes).map(|n| ("q".into(), mem(100 + n))));
+        let plain = fleet.submit("q", Options::default());
+        assert_eq!(fleet.schedule().len(), 1);
+        let before = step_counter::total();
+        assert_eq!(number(fleet.schedule()[0].job), plain);
+        step_counter::total() - before
+    };
+    let (few, many) = (examined(40), examined(160));
+    assert!(many <= 5 * few, "{few} steps for 40 lines, and {many} for 160");
+}
+
+#[test]
 fn job_that_fits_nowhere_starts_when_a_larger_worker_registers() {
     let mut fleet = Fleet::unchecked();
     fleet.register("a", &host(4, &[("mem", 1000)]));
