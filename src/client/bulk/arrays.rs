@@ -9,7 +9,7 @@ use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::array::{HAS_OPEN_ELEMENTS, NEEDS_ELEMENTS, element_id};
 use crate::jobs::job::{JobView, Status};
 use crate::types::JobId;
-use crate::wire::message::{Filter, Refusal};
+use crate::wire::message::{Code, Filter, Refusal};
 
 /// The elements that a change of some arrays extends to.
 #[derive(Debug, Default)]
@@ -63,6 +63,10 @@ impl Elements {
             let found = self.jobs_for(*id).find_map(|job| Some((job, refusals.get(&job)?.clone())));
             let Some((job, mut refusal)) = found else { return Ok(()) };
             if job != *id {
+                // The array itself exists, although an element was purged.
+                if refusal.code == Code::NotFound {
+                    refusal = Refusal::failed_precondition(refusal.message);
+                }
                 refusal.message = format!("its element {job}: {}", refusal.message);
             }
             Err(refusal)
