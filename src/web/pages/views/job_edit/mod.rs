@@ -47,11 +47,11 @@ fn content(frame: &Frame, job: &Job, title: &'static str, is_stale: bool) -> Con
     let (options, size, is_pending) = (job.options(), job.size(), job.status == Status::Pending);
     let tags: Vec<&str> = options.tags.as_slice().iter().map(Tag::as_str).collect();
     let fields = [
-        ("need", "Needs (such as gpu=1,mem=8GiB)", size.needs.to_string(), "none"),
+        ("need", "Needs (NAME=AMOUNT)", size.needs.to_string(), "none"),
         ("slots", "Slots", size.slots().to_string(), "1"),
         ("job-timeout", "Timeout", options.timeout_ms.map(format_ms).unwrap_or_default(), "none"),
         ("priority", "Priority (0 to 9)", options.priority.to_string(), "5"),
-        ("tag", "Tags (separated by spaces)", tags.join(" "), "none"),
+        ("tag", "Tags", tags.join(" "), "none"),
     ];
     let body = html! {
         (breadcrumb(frame, &format!("jobs/{}", job.id), &format!("Job {}", short(job.id)), title))
