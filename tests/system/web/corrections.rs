@@ -44,6 +44,8 @@ fn a_step_from_old_inputs_needs_a_restart() {
     );
     assert!(post(addr, &format!("do=retry&id={callback}")).text().contains("--restart"));
     assert!(cluster.ok(&["show", &callback]).contains("--restart"));
+    let page = get(addr, &format!("/jobs/{callback}")).text();
+    assert!(page.contains(r#"value="restart""#) && !page.contains(r#"value="retry""#), "{page}");
 
     cluster.ok(&["dead", "retry", "--restart", &callback]);
     cluster.ok(&["wait", &callback]);

@@ -57,7 +57,7 @@ impl Machine {
     }
 
     /// Returns whether a job must not start, because its checkpoints are based on stale inputs.
-    pub(in crate::queue) fn needs_restart(&self, job: &Job) -> bool {
+    pub(crate) fn needs_restart(&self, job: &Job) -> bool {
         job.has_checkpoints() && self.rejects_stale_work() && self.has_stale_inputs(job)
     }
 

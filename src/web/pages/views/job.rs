@@ -97,7 +97,7 @@ fn content(
         div .title {
             h1 { (body::job_label(job)) }
             (state_badge(State::of(job)))
-            (actions(frame, job, is_in_workflow, !checkpoints.is_empty()))
+            (actions(seen, frame, job, is_in_workflow))
         }
         div .columns {
             div {
@@ -137,7 +137,7 @@ fn content(
     Content::live(body::task_name(job.options()).map_or(preview, String::from), page)
 }
 
-fn actions(frame: &Frame, job: &Job, is_in_workflow: bool, has_checkpoints: bool) -> Markup {
+fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, is_in_workflow: bool) -> Markup {
     let (id, state) = (job.id.to_string(), State::of(job));
     let may_duplicate = frame.allows(Right::Submit)
         && (job.kind == Kind::Payload || frame.allows_commands())
@@ -147,11 +147,11 @@ fn actions(frame: &Frame, job: &Job, is_in_workflow: bool, has_checkpoints: bool
             @for operation in [Operation::RunNow, Operation::Retry] {
                 @let is_likely = operation == Operation::RunNow || !is_in_workflow;
                 @let button = if is_likely { primary } else { button };
-                @if operation.applies_to(state) {
+                @if operation.applies_to(state) && !seen.machine.needs_restart(job) {
                     (button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
-            @if has_checkpoints && Operation::Restart.applies_to(state) {
+            @if job.has_checkpoints() && Operation::Restart.applies_to(state) {
                 (confirmed(frame, "Restart", Operation::Restart.action(), &[("id", &id)]))
             }
             @if let Some(title) = job_edit::title(frame, job) {
