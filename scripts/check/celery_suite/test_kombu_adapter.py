@@ -4,7 +4,6 @@ import os
 
 import kombu
 import pytest
-
 import raftq.celery  # noqa: F401 - registers the scheme
 
 from . import common

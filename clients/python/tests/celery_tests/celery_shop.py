@@ -1,10 +1,14 @@
 """The Celery application of the tests. Tasks record their runs, and wait for gates, in files."""
 
+from __future__ import annotations
+
 import json
 import os
 import signal
 import time
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from celery import Celery
 from celery.exceptions import Reject
@@ -12,7 +16,7 @@ from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
 
-def make_app(url, folder, **settings):
+def make_app(url: str, folder: str, **settings: object) -> Any:
     app = Celery("shop", set_as_current=False)
     media = Exchange("media", type="topic")
     app.conf.update(
@@ -29,68 +33,70 @@ def make_app(url, folder, **settings):
         ],
     )
     app.conf.update(settings)
-    task = app.task
 
-    def record(name):
+    def task(name: str, **options: object) -> Callable[[Callable[..., object]], object]:
+        return lambda function: app.task(function, name=name, shared=False, **options)
+
+    def record(name: str) -> None:
         with Path(folder, "runs").open("a") as file:
             file.write(f"{name}\n")
 
-    def hold(name):
+    def hold(name: str) -> str:
         record(name)
         while not Path(folder, f"open-{name}").exists():
             time.sleep(0.02)
         record(f"{name} ended")
         return name
 
-    def crash(name):
+    def crash(name: str) -> None:
         record(name)
         os.kill(os.getpid(), signal.SIGKILL)
 
-    task(name="note", shared=False)(record)
-    task(name="limited", shared=False, rate_limit="1/h")(record)
-    task(name="hold", shared=False)(hold)
-    task(name="hold_late", shared=False, acks_late=True)(hold)
-    task(name="crash", shared=False)(crash)
-    task(name="crash_late", shared=False, acks_late=True, reject_on_worker_lost=True)(crash)
+    task("note")(record)
+    task("limited", rate_limit="1/h")(record)
+    task("hold")(hold)
+    task("hold_late", acks_late=True)(hold)
+    task("crash")(crash)
+    task("crash_late", acks_late=True, reject_on_worker_lost=True)(crash)
 
-    @task(name="total", shared=False)
-    def total(numbers):
+    @task("total")
+    def total(numbers: list[int]) -> int:
         return sum(numbers)
 
-    @task(name="fail_until_open", shared=False)
-    def fail_until_open(name):
+    @task("fail_until_open")
+    def fail_until_open(name: str) -> None:
         record(name)
         if not Path(folder, f"open-{name}").exists():
             raise ValueError("out of stock")
 
-    @task(name="count_down", shared=False, bind=True, max_retries=None)
-    def count_down(self, left, **options):
+    @task("count_down", bind=True, max_retries=None)
+    def count_down(self: Any, left: int, **options: object) -> object:
         if left:
             options = {"countdown": 0, **options}
             raise self.retry(args=[left - 1], exc=KeyError(left), **options)
         return self.request.retries
 
-    @task(name="hold_then_retry", shared=False, bind=True)
-    def hold_then_retry(self, name):
+    @task("hold_then_retry", bind=True)
+    def hold_then_retry(self: Any, name: str) -> str:
         if not self.request.retries:
             hold(name)
             raise self.retry(countdown=0)
         return "retried"
 
-    @task(name="retry_and_succeed", shared=False, bind=True)
-    def retry_and_succeed(self, name):
+    @task("retry_and_succeed", bind=True)
+    def retry_and_succeed(self: Any, name: str) -> None:
         record(name)
         if not self.request.retries:
             self.retry(countdown=0, throw=False)
 
-    @task(name="requeue_once", shared=False, bind=True, acks_late=True)
-    def requeue_once(self):
+    @task("requeue_once", bind=True, acks_late=True)
+    def requeue_once(self: Any) -> str:
         if not self.request.delivery_info["redelivered"]:
             raise Reject("later", requeue=True)
         return "redelivered"
 
-    @task(name="leave", shared=False)
-    def leave():
+    @task("leave")
+    def leave() -> None:
         raise SystemExit(3)
 
     return app
