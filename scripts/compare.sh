@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures raftq beside xargs, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS, a floor and an earlier raftq, in one run.
+# Measures raftq beside xargs, HyperQueue, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS, a floor and an earlier raftq, in one run.
 # See --help. Needs Linux, python3 and cargo. Missing systems come from Debian's packages, as root.
 # Exit code 77: it cannot run here.
 set -euo pipefail

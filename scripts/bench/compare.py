@@ -1,4 +1,4 @@
-"""Measures raftq beside release 0.3.0, xargs, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
+"""Measures raftq beside release 0.3.0, xargs, HyperQueue, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
 
 import argparse
 import contextlib
@@ -46,7 +46,7 @@ GROUPS = {
     "engine": list(CELLS),
     "submit": [cell for cell in CELLS if cell.startswith("submit")],
 }
-NAMES = [*SYSTEMS, "xargs", "dramatiq", "bullmq", "dbos"]
+NAMES = [*SYSTEMS, "xargs", "hyperqueue", "dramatiq", "bullmq", "dbos"]
 
 # The latency cell has 50 jobs a second only: it takes so many times as long.
 LATENCY_FACTOR = 2
@@ -71,7 +71,10 @@ APT_S = 900
 HELP = """
 The paths that users take (--cells paths):
   wait       `submit --wait -- true` and `submit -- true`
-  commands   3,000 x `true` with `submit --wait --batch` on three nodes with 2 slots each, and with `xargs -P6`
+  commands   3,000 x `true` with `submit --wait --batch` on three nodes with 2 slots each, with `xargs -P6`, and
+             with HyperQueue
+  array      the same with `submit --here --array` and an output file for each element
+  run        `run -- echo` until its result
   backlog    the first 3,000 of these commands, with 3,000 and with 30,000 queued
   python     submits one at a time and a worker with 8 slots, with raftq.py and with Dramatiq on Valkey or Redis
   app        the same with a typed task of raftq.App
@@ -188,7 +191,7 @@ def parse():
     parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: that of 0.3.0)")
     parser.add_argument("--before-driver", type=executable, metavar="BINARY", help="the driver for --before (default: the same)")
     parser.add_argument("--python", type=executable, metavar="BINARY",
-                        help="an interpreter with msgpack, dramatiq, redis and dbos (default: a virtual environment that pip fills)")
+                        help="an interpreter with msgpack, dramatiq, redis, dbos and hyperqueue (default: a virtual environment that pip fills)")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="write the tables there, too")
     parser.add_argument("--keep-json", type=Path, metavar="FILE", help="append every result there, a line of JSON each")
     args = parser.parse_args()
@@ -266,6 +269,7 @@ def omit_peers_without_waitaof(plan):
 def python_for(args, target):
     """Returns an interpreter that has the packages for the Python cell."""
     packages = sorted({package for cell in PYTHON_CELLS for name in args.plan.get(cell, ()) for package in PYTHON_PACKAGES[name]})
+    packages += ["hyperqueue"] if "hyperqueue" in args.only else []
     python = args.python or str(target / "python-for-compare" / "bin" / "python")
     if said(python, "-c", f"import {', '.join(packages)}; print('ok')"):
         return python
@@ -312,7 +316,7 @@ def build(args):
         with contextlib.redirect_stdout(sys.stderr):
             before = args.before or os.environ.get(f"RAFTQ_OLD_{RELEASED}") or released(RELEASED, "dist")
         programs["before"] = str(Path(before).absolute())
-    if any(cell in args.plan for cell in PYTHON_CELLS):
+    if "hyperqueue" in args.only or any(cell in args.plan for cell in PYTHON_CELLS):
         programs["python"] = python_for(args, target)
     if any(cell in args.plan for cell in NODE_CELLS):
         programs.update(node_packages(args, target))

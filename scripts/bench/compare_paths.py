@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import compare_hyperqueue
 import compare_steps
 from compare_clusters import (
     ASK_S,
@@ -45,6 +46,9 @@ BACKLOG = 30_000
 PYTHON_JOBS = 5_000
 NODE_JOBS = 10_000
 WAIT_SAMPLES = 15
+
+# An element of an array, for the systems that cannot redirect its output.
+WRITE_INDEX = ("sh", "-c", "echo $0 >out/$0")
 
 # Lets the previous command finish, so that each sample finds the cluster idle.
 SAMPLE_PAUSE_S = 0.02
@@ -239,13 +243,87 @@ def command_rate(setup: Setup) -> Figures:
         return figures
 
 
-def xargs_rate(setup: Setup) -> Figures:
-    setup.folder.mkdir()
-    (setup.folder / "lines").write_text("x\n" * COMMANDS)
-    meter = Meter()
+def xargs_command(folder: Path, lines: int, *command: str) -> list[str]:
+    folder.mkdir()
+    (folder / "lines").write_text("".join(f"{index}\n" for index in range(lines)))
     # With -I, `true` gets no argument, as under raftq. An argument would make it load the locale.
-    seconds, _ = timed(setup.folder, ["xargs", "-a", "lines", f"-P{NODES * SLOTS}", "-I{}", "true"])
+    return ["xargs", "-a", "lines", f"-P{NODES * SLOTS}", "-I{}", *command]
+
+
+def xargs_rate(setup: Setup) -> Figures:
+    command = xargs_command(setup.folder, COMMANDS, "true")
+    meter = Meter()
+    seconds, _ = timed(setup.folder, command)
     return {"jobs_per_s": COMMANDS / seconds, "other_cores": meter.other_cores()}
+
+
+def expect_output_files(folder: Path, count: int) -> None:
+    """Fails unless each element of an array has written its index to its own file."""
+    files = {path.name: path.read_text() for path in (folder / "out").iterdir()}
+    if files != {str(index): f"{index}\n" for index in range(count)}:
+        raise Failed(f"expected {count} files with their indexes, but {len(files)} files differ")
+
+
+def array_rate(folder: Path, command: Sequence[str]) -> Figures:
+    (folder / "out").mkdir()
+    meter = Meter()
+    seconds, _ = timed(folder, command)
+    figures = {"jobs_per_s": COMMANDS / seconds, "other_cores": meter.other_cores()}
+    expect_output_files(folder, COMMANDS)
+    return figures
+
+
+def raftq_array_rate(setup: Setup) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        flags = ["--here", "--array", f"0-{COMMANDS - 1}", "--stdout", "out/{index}"]
+        element = ["sh", "-c", "echo $0", "{index}"]
+        return array_rate(setup.folder, cluster.command("submit", "--wait", *flags, "--", *element))
+
+
+def batch_array_rate(setup: Setup) -> Figures:
+    """The same work for a release that has neither arrays nor output files."""
+    with raftq_cluster(setup) as cluster:
+        jobs = ({"command": [*WRITE_INDEX, str(index)]} for index in range(COMMANDS))
+        (setup.folder / "batch.jsonl").write_text("".join(f"{json.dumps(it)}\n" for it in jobs))
+        command = cluster.command("submit", "--wait", "--chdir", ".", "--batch", "batch.jsonl")
+        return array_rate(setup.folder, command)
+
+
+def xargs_array_rate(setup: Setup) -> Figures:
+    return array_rate(setup.folder, xargs_command(setup.folder, COMMANDS, *WRITE_INDEX, "{}"))
+
+
+def result_latency(folder: Path, command: Sequence[str]) -> Figures:
+    meter, samples = Meter(), []
+    for _ in range(WAIT_SAMPLES):
+        time.sleep(SAMPLE_PAUSE_S)
+        seconds, output = timed(folder, command)
+        if output != "\n":
+            raise Failed(f"expected an empty line from `echo`, but got {output!r:.100}")
+        samples.append(seconds * 1000)
+    return {"result_ms": statistics.median(samples), "other_cores": meter.other_cores()}
+
+
+def raftq_result_latency(setup: Setup, words: Sequence[str] = ("run",)) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        return result_latency(setup.folder, cluster.command(*words, "--", "echo"))
+
+
+def xargs_result_latency(setup: Setup) -> Figures:
+    return result_latency(setup.folder, xargs_command(setup.folder, 1, "echo"))
+
+
+def hyperqueue_figures(setup: Setup, cell: str) -> Figures:
+    (setup.folder / "out").mkdir(parents=True)
+    sizes = [NODES, SLOTS, WAIT_SAMPLES if cell == "run" else COMMANDS]
+    command = [setup.programs["python"], compare_hyperqueue.__file__, cell, *map(str, sizes)]
+    meter = Meter()
+    timed(setup.folder, command)
+    figures = json.loads((setup.folder / compare_hyperqueue.FIGURES).read_text())
+    figures["other_cores"] = meter.other_cores()
+    if cell == "array":
+        expect_output_files(setup.folder, COMMANDS)
+    return dict(figures)
 
 
 def queued_rate(setup: Setup, queued: int) -> Figures:
@@ -411,6 +489,9 @@ def idle_cpu(setup: Setup) -> Figures:
 def peer_version(system: str, programs: dict[str, str]) -> str:
     if system == "xargs":
         return said("xargs", "--version").partition("\n")[0]
+    if system == "hyperqueue":
+        script = "from importlib.metadata import version; print(version('hyperqueue'))"
+        return f"HyperQueue {said(programs['python'], '-c', script).strip()}"
     if system == "dbos":
         script = "from importlib.metadata import version; print('DBOS', version('dbos'))"
         server = said(Postgres.program("postgres"), "--version").strip()
@@ -439,7 +520,24 @@ def equal_cell(
 # The measurement for each cell and system.
 PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
     "wait": {"raftq": wait_latency, "before": wait_latency},
-    "commands": {"raftq": command_rate, "before": command_rate, "xargs": xargs_rate},
+    "run": {
+        "raftq": raftq_result_latency,
+        "before": partial(raftq_result_latency, words=("submit", "--wait")),
+        "xargs": xargs_result_latency,
+        "hyperqueue": partial(hyperqueue_figures, cell="run"),
+    },
+    "commands": {
+        "raftq": command_rate,
+        "before": command_rate,
+        "xargs": xargs_rate,
+        "hyperqueue": partial(hyperqueue_figures, cell="commands"),
+    },
+    "array": {
+        "raftq": raftq_array_rate,
+        "before": batch_array_rate,
+        "xargs": xargs_array_rate,
+        "hyperqueue": partial(hyperqueue_figures, cell="array"),
+    },
     "backlog": {"raftq": backlog_rates, "before": backlog_rates},
     "python": {
         "raftq": raftq_python_rates,

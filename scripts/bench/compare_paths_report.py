@@ -10,7 +10,9 @@ from compare_steps import CALLERS
 PATH_ROWS = [
     ("`submit -- true`, ms", "wait", "submit_ms"),
     ("`submit --wait -- true`, ms", "wait", "wait_ms"),
+    ("`run -- echo`, ms", "run", "result_ms"),
     (f"commands/s, {COMMANDS:,} x `true`", "commands", "jobs_per_s"),
+    (f"commands/s, an array of {COMMANDS:,} with output files", "array", "jobs_per_s"),
     (f"commands/s, {COMMANDS:,} queued", "backlog", "short_per_s"),
     (f"commands/s, {BACKLOG:,} queued", "backlog", "long_per_s"),
     ("Python worker, jobs/s", "python", "work_per_s"),
@@ -38,7 +40,7 @@ METHOD = f"""\
 Each figure is the median of the repeats [lowest - highest], on a new cluster of three nodes with
 {SLOTS} slots each. A latency is the median of {WAIT_SAMPLES} runs of the command line. The first \
 command rate times
-all of `submit --wait --batch`. The other two fill a paused queue with that command, and time the
+all of `submit --wait --batch`. Two others fill a paused queue with that command, and time the
 first {COMMANDS:,} completions. Python submits {PYTHON_JOBS:,} jobs one at a time, and then one \
 worker process with 8
 slots or threads runs an empty handler. Node.js starts {NODE_JOBS:,} submits at once, and \
@@ -47,6 +49,11 @@ one worker with 10 slots. Dramatiq and BullMQ use one server with `appendfsync a
 durable but not replicated. The callers of ten-step jobs wait for each result, and their process
 also runs the jobs. DBOS runs them without a queue, on one PostgreSQL server with its defaults.
 An idle node has default flags and includes its guard process.
+
+Each element of the array is a shell that writes its index to a file. A release without arrays and
+`run` uses a batch and `submit --wait`. HyperQueue has the same workers and slots, but one server
+that stores nothing, and all of it runs inside one Python process. Its Python client checks for
+results only once a second, so it is timed from the submit until the last command prints.
 
 In the rows with 1 server each, raftq has one node. In those with 3 servers each, the Redis or
 Valkey server has two replicas that also sync every write. Dramatiq and BullMQ cannot wait for

@@ -9,7 +9,7 @@ from collections.abc import Callable
 OURS = "raftq"
 
 # The order of the systems in a table.
-ORDER = ["raftq", "before", "etcd", "rabbitmq", "nats", "floor", "xargs", "dramatiq", "bullmq", "dbos"]
+ORDER = ["raftq", "before", "etcd", "rabbitmq", "nats", "floor", "xargs", "hyperqueue", "dramatiq", "bullmq", "dbos"]
 
 # Replaces the figures of a cell if any of its repeats has failed.
 FAILED = "FAILED"

@@ -10,7 +10,7 @@ import compare_paths
 import compare_python
 import compare_steps
 from compare_clusters import Failed, Rabbit, Raftq, marked
-from compare_paths import expect_completed, initial_rate, timed
+from compare_paths import expect_completed, expect_output_files, initial_rate, timed
 from compare_paths_report import paths_section
 from compare_report import Results, engine_sections
 
@@ -87,6 +87,15 @@ class Verification(unittest.TestCase):
             with self.assertRaisesRegex(Failed, "exited with 8: broken"):
                 timed(Path(folder), ["sh", "-c", "echo broken >&2; exit 8"])
 
+    def test_every_element_must_write_its_own_file(self):
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "out").mkdir()
+            Path(folder, "out/0").write_text("0\n")
+            expect_output_files(Path(folder), 1)
+            self.assertRaises(Failed, expect_output_files, Path(folder), 2)
+            Path(folder, "out/1").write_text("")
+            self.assertRaises(Failed, expect_output_files, Path(folder), 2)
+
     def test_the_handler_must_run_once_per_job(self):
         for calls in ([1, 2], [1, 2, 3, 4]):
             with mock.patch.object(compare_python, "calls", calls), self.assertRaises(SystemExit):
@@ -136,7 +145,8 @@ class Selection(unittest.TestCase):
             self.assertEqual(tell.called, not peers)
 
     def test_cells_that_no_selected_system_supports_are_omitted(self):
-        self.assertEqual(compare.plan(["xargs"], ["paths", "engine"]), {"commands": ["xargs"]})
+        expected = dict.fromkeys(("run", "commands", "array"), ["xargs"])
+        self.assertEqual(compare.plan(["xargs"], ["paths", "engine"]), expected)
 
 
 if __name__ == "__main__":
