@@ -16,6 +16,12 @@ with Client([sys.argv[1]]) as client:
     print(client.wait([job], timeout=30)[job])
 """
 
+PLUGINS = """
+from importlib import metadata, util
+print(util.find_spec("snakemake_executor_plugin_raftq") is not None)
+print(sorted(it.name for it in metadata.distribution("raftq").entry_points if it.group == "submitit"))
+"""
+
 
 class Python(Case):
     def install(self, name: str, source: str) -> Path:
@@ -39,6 +45,8 @@ class Python(Case):
     def test_from_a_path_with_types(self) -> None:
         python = self.install("path", str(REPO))
         self.assert_runs_a_job(python)
+        plugins = run(python, "-c", PLUGINS, cwd=self.dir).splitlines()
+        self.assertEqual(plugins, ["True", "['executor', 'job_environment']"])
         mypy = ["mypy", "--strict", "--python-executable", str(python), "-c"]
         run(*mypy, USE, cwd=self.dir)
         self.assertIn("[arg-type]", run(*mypy, USE + "    client.submit(queue=7)", cwd=self.dir, code=1))

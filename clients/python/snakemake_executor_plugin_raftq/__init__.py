@@ -1,0 +1,133 @@
+"""The plugin for `snakemake --executor raftq`. See docs/engines.md.
+
+Snakemake finds a plugin by the name of its top-level package.
+"""
+
+# Snakemake reads the settings' annotations at run time, so they must not be postponed.
+
+import math
+import os
+import time
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from raftq import _here
+from raftq._core import Map, RaftqError, new_job_id, parse_job_id
+from raftq._engines import Commands
+from snakemake_interface_common.exceptions import WorkflowError
+from snakemake_interface_executor_plugins.executors.base import SubmittedJobInfo
+from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
+from snakemake_interface_executor_plugins.settings import CommonSettings, ExecutorSettingsBase
+
+__all__ = ["Executor", "ExecutorSettings", "common_settings"]
+
+LOG_FOLDER = ".snakemake/raftq_logs"
+# Each job also runs Snakemake itself, which a rule's amount does not allow for.
+MEMORY_MIB_MIN = 512
+GPU_RESOURCES = ("gpu", "gpus", "nvidia_gpu")
+NAME_CHARS_MAX = 160
+# Checks are cheap, so they are more frequent than Snakemake's default, unless there are many jobs.
+POLL_S_MIN = 0.5
+POLL_PAUSE_FACTOR = 10
+
+common_settings = CommonSettings(
+    non_local_exec=True,
+    implies_no_shared_fs=False,
+    job_deploy_sources=False,
+    # They become the job's variables, which keeps them out of the lists of jobs and processes.
+    pass_envvar_declarations_to_cmd=False,
+    auto_deploy_default_storage_provider=False,
+)
+
+
+@dataclass
+class ExecutorSettings(ExecutorSettingsBase):  # type: ignore[misc]
+    queue: str = field(
+        default="default",
+        metadata={"help": "The queue of the jobs. The resource raftq_queue overrides it."},
+    )
+
+
+class Executor(RemoteExecutor):  # type: ignore[misc]
+    """Runs each job or group as a command, with this directory and environment."""
+
+    def __post_init__(self) -> None:
+        if self.workflow.remote_execution_settings.immediate_submit:
+            raise WorkflowError("raftq does not support --immediate-submit: omit it")
+        try:
+            self._commands = Commands()
+        except ValueError as error:
+            raise WorkflowError(f"raftq: {error}") from error
+        self._run_id = new_job_id().hex()
+        self._env = _here.variables(self.envvars(), "--envvars NAME")
+
+    def run_job(self, job: Any) -> None:
+        job_id, name = new_job_id(), job.name[:NAME_CHARS_MAX]
+        log = Path(LOG_FOLDER, name, f"{job_id.hex()}.log").absolute()
+        log.parent.mkdir(parents=True, exist_ok=True)
+        log_template = str(log).replace("{", "{{").replace("}", "}}")
+        try:
+            request = {
+                **self._placement(job),
+                "job_id": job_id,
+                "command": ["/bin/sh", "-c", self.format_job_exec(job)],
+                "chdir": os.getcwd(),
+                "env": self._env,
+                "stdout": log_template,
+                "stderr": log_template,
+                "meta": {"task": name, "snakemake_run": self._run_id},
+            }
+            self._commands.submit([request])
+        except (RaftqError, ValueError) as error:
+            raise WorkflowError(f"raftq cannot submit a job of {name}: {error}") from error
+        self.logger.info(f"Job {job.jobid} is raftq job {job_id.hex()}, with the log {log}")
+        self.report_job_submission(SubmittedJobInfo(job, job_id.hex(), {"log": str(log)}))
+
+    def _placement(self, job: Any) -> Map:
+        """Translates the job's threads and resources."""
+        resources, need = job.resources, {}
+        if mem_mib := _amount(resources, "mem_mib") or _amount(resources, "mem_mb") * 1e6 / 2**20:
+            need["mem"] = max(math.ceil(mem_mib), MEMORY_MIB_MIN) << 20
+        if gpus := max(_amount(resources, name) for name in GPU_RESOURCES):
+            need["gpu"] = math.ceil(gpus)
+        settings = self.executor_settings or ExecutorSettings()
+        options = {
+            "queue": str(resources.get("raftq_queue") or settings.queue),
+            "tags": str(resources.get("raftq_tags") or "").replace(",", " ").split(),
+            "slots": max(job.threads, 1),
+            "need": need,
+        }
+        if minutes := _amount(resources, "runtime"):
+            options["timeout_ms"] = math.ceil(minutes * 60_000)
+        return options
+
+    async def check_active_jobs(self, active_jobs: list[Any]) -> AsyncIterator[Any]:
+        began = time.monotonic()
+        jobs = {parse_job_id(info.external_jobid): info for info in active_jobs}
+        # The first check can precede `__post_init__`.
+        states = self._commands.states(jobs) if jobs else {}
+        pause_s = POLL_PAUSE_FACTOR * (time.monotonic() - began)
+        longest_s = self.workflow.remote_execution_settings.seconds_between_status_checks
+        self.next_seconds_between_status_checks = max(POLL_S_MIN, min(pause_s, longest_s))
+        for job_id, info in jobs.items():
+            state, error = states.get(job_id, ("RUNNING", ""))
+            if state in ("PENDING", "RUNNING"):
+                yield info
+            elif state == "COMPLETED":
+                self.report_job_success(info)
+            else:
+                message = f"raftq job {info.external_jobid} ended as {state}: {error}. "
+                self.report_job_error(info, msg=message, aux_logs=[info.aux["log"]])
+
+    def cancel_jobs(self, active_jobs: list[Any]) -> None:
+        """`active_jobs` lacks the jobs that are being checked or submitted at this moment."""
+        self._commands.abandon()
+
+
+def _amount(resources: Any, name: str) -> float:
+    value = resources.get(name) or 0
+    if not isinstance(value, (int, float)) or value < 0:
+        raise ValueError(f"invalid resource {name}={value!r}: expected a number of at least 0")
+    return value
