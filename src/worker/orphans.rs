@@ -20,9 +20,11 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::{proc, process_secret};
 
-/// Maximum time spent killing a dead guard's processes. Processes that survive longer are left
-/// running.
+/// How long killed processes may take to exit. Processes that survive longer are left running.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of scans after that timeout. They continue only while they find new processes.
+const LATE_SCANS_MAX: u32 = 8;
 
 /// Maximum interval between scans.
 const STEP: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
@@ -100,18 +102,18 @@ fn is_missing(error: Errno) -> bool {
 /// Kills the processes that match `has`, and waits up to [`KILL_TIMEOUT`]. Returns the number of
 /// killed processes, or `None` if some are still alive.
 fn end_all(has: impl Fn(Pid) -> bool) -> Option<usize> {
-    let deadline = Moment::now().after(KILL_TIMEOUT);
-    let mut killed = BTreeSet::new();
+    end_all_by(Moment::now().after(KILL_TIMEOUT), has)
+}
+
+/// On an overloaded host, one scan can outlast the deadline. It must still kill what it has found.
+fn end_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
+    let (mut killed, mut late_scans) = (BTreeSet::new(), 0);
     loop {
         let found: Vec<_> = proc::all().into_iter().filter(|pid| has(*pid)).collect();
         if found.is_empty() {
             return Some(killed.len());
         }
-        if Moment::now() >= deadline {
-            log::error!("cannot kill {} processes of commands", found.len());
-            return None;
-        }
-        let mut last = None;
+        let (count, killed_before, mut last) = (found.len(), killed.len(), None);
         for pid in found {
             // Open a pidfd and check again before the kill, in case the pid was reused.
             let process = pidfd_open(pid, PidfdFlags::empty());
@@ -127,6 +129,13 @@ fn end_all(has: impl Fn(Pid) -> bool) -> Option<usize> {
                 Err(error) => log::debug!("cannot kill {pid:?}: {error}"),
             }
             last = process.ok();
+        }
+        if Moment::now() >= deadline {
+            late_scans += 1;
+            if killed.len() == killed_before || late_scans == LATE_SCANS_MAX {
+                log::error!("cannot kill {count} processes of commands");
+                return None;
+            }
         }
         // Scan again when the last process has exited. Without a pidfd, this only sleeps.
         let mut exit: Vec<_> = last.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
@@ -195,7 +204,18 @@ pub(super) fn record_guard_name(notes: &Path, name: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
     use super::*;
+
+    #[test]
+    fn scan_that_outlasts_the_deadline_still_kills() {
+        let mut child = std::process::Command::new("sleep").arg("30").spawn().unwrap();
+        let own = Pid::from_child(&child);
+        // The child matches even as a zombie, like a process that cannot exit.
+        assert_eq!(end_all_by(Moment(0), |pid| pid == own), None);
+        assert_eq!(child.wait().unwrap().signal(), Some(Signal::KILL.as_raw()));
+    }
 
     #[test]
     fn torn_and_foreign_records_are_ignored() {
