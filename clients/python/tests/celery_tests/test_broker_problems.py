@@ -85,12 +85,16 @@ class Problems(unittest.TestCase):
 
     def test_task_that_kills_its_process_does_not_loop(self):
         shop = self.start(worker_lost_wait=0.1)
-        shop.worker()
-        early, late = shop.send("crash", "early"), shop.send("crash_late", "late")
-        for result in (early, late):
-            self.assertIn("WorkerLostError", shop.ended(result, "failed")["error"])
+        worker = shop.worker()
+        # When processes die, prefork itself can run one delivery twice, so count the deliveries.
+        for task, deliveries in (("crash", 1), ("crash_late", 3)):
+            result = shop.send(task, task)
+            job = shop.ended(result, "failed")
+            self.assertIn("WorkerLostError", job["error"])
             self.assertRaises(WorkerLostError, value, result)
-        self.assertEqual((shop.runs("early"), shop.runs("late")), (1, 3))
+            self.assertEqual(job["attempt"], deliveries)
+            self.assertEqual(worker.log().count(f"[{result.id}] received"), deliveries)
+            self.assertGreaterEqual(shop.runs(task), deliveries)
 
     def test_leaders_that_freeze_and_die_lose_no_task(self):
         shop = self.start(3)
