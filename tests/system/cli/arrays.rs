@@ -131,17 +131,19 @@ fn interrupted_submit_resumes_under_the_same_id() {
 fn submit_survives_a_failover() {
     let mut cluster = Cluster::start("array failover", 3, &[]);
     let leader = cluster.leader();
-    let mut submit = Command::new(env!("CARGO_BIN_EXE_raftq"))
+    let submit = Command::new(env!("CARGO_BIN_EXE_raftq"))
         .args(["submit", "--id", ID, "--array", "1-3000", "--queue", "q", "--payload", "{index}"])
         .args(["--timeout", "30s"])
         .env("RAFTQ_ADDRS", cluster.addrs())
         .env("XDG_CONFIG_HOME", cluster.settings())
         .stdout(Stdio::null())
+        .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     until("the array exists", || cluster.raftq(&["get", ID]).status.success().then_some(()));
     cluster.kill(leader);
-    assert!(submit.wait().unwrap().success());
+    let output = submit.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(count(&cluster, ID, "open"), 3000);
     // This many elements need a bulk operation.
     cluster.ok(&["cancel", ID]);
