@@ -24,7 +24,8 @@ fn long_output_is_whole_and_apart() {
     assert!(bash(&cluster, &lines) == (0, format!("{out}short\n{out}"), err.repeat(2)));
     let failed = bash(&cluster, "raftq submit --wait -- sh -c 'seq 100000; exit 1'");
     assert!((failed.0, &failed.1) == (8, &out));
-    let job = cluster.json(&["submit", "--wait", "--", "sh", "-c", LONG]);
+    let job = cluster.ok(&["submit", "--json", "--wait", "--", "sh", "-c", LONG]);
+    let job: Value = serde_json::from_str(&job).unwrap();
     assert!(job["stdout"] == out && job["output_cut"] == false);
     let id = job["id"].as_str().unwrap();
     assert!(bash(&cluster, &format!("raftq result {id}")) == (0, out.clone(), String::new()));
