@@ -267,7 +267,9 @@ fn live_output_is_served_by_every_node_and_after_an_election() {
         assert!(matches!(reply, Ok(Reply::Output(it)) if it.bytes == "one\n"));
         let path = format!("/api/v1/jobs/{job}/output");
         assert_eq!(http::get(cluster.addr(node), &path).text(), "one\n");
-        assert!(http::get(cluster.addr(node), &format!("/jobs/{job}")).text().contains(">one\n<"));
+        // A page is sent without the output if the worker takes more than 0.7 s.
+        let page = || http::get(cluster.addr(node), &format!("/jobs/{job}"));
+        until("the page has the output", || page().text().contains(">one\n<").then_some(()));
     }
     let leader = cluster.leader();
     let mut reader = follow(&cluster, leader % 3 + 1, &job);
