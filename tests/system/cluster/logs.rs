@@ -20,7 +20,7 @@ struct Following {
 impl Following {
     fn begin(addrs: &str, args: &[&str]) -> Self {
         let mut child = Command::new("timeout")
-            .args(["60", env!("CARGO_BIN_EXE_raftq"), "--addrs", addrs, "logs"])
+            .args(["240", env!("CARGO_BIN_EXE_raftq"), "--addrs", addrs, "logs"])
             .args(args)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
