@@ -116,7 +116,10 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
         "stderr_path" => setup.stderr_path = Some("{id}.err".into()),
         "stdin" => setup.stdin = Some("input".into()),
         "lease" => (setup.lease, granted.lease_ms) = (Some(Lease::Fixed(9000)), Some(9000)),
-        "at_most_once" => (setup.at_most_once, granted.at_most_once) = (true, true),
+        "at_most_once" => {
+            (setup.at_most_once, granted.at_most_once) = (true, true);
+            granted.lease_ms = Some(300_000);
+        }
         "slots" => (setup.slots, granted.slots) = (Some(2), Some(2)),
         "need" => (setup.need, granted.resources) = (setup.need.with("license", 1), one_license()),
         _ => panic!("add an example of the option `{name}`"),
