@@ -26,7 +26,7 @@ fn long_output_is_whole_and_apart() {
     assert!((failed.0, &failed.1) == (8, &out));
     let job = cluster.ok(&["submit", "--json", "--wait", "--", "sh", "-c", LONG]);
     let job: Value = serde_json::from_str(&job).unwrap();
-    assert!(job["stdout"] == out && job["output_cut"] == false);
+    assert!(job["stdout"] == out && job.get("output_cut").is_none());
     let id = job["id"].as_str().unwrap();
     assert!(bash(&cluster, &format!("raftq result {id}")) == (0, out.clone(), String::new()));
     assert!(cluster.json(&["result", id])["stdout"] == out);
