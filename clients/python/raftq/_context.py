@@ -64,11 +64,11 @@ class Context:
     resources: Mapping[str, int | list[str]] = field(default_factory=dict)
     """For each resource that the job needs: the amount, or the devices that it has received."""
     _retries: int = field(default=0, repr=False)
-    _counts_delays: bool = field(default=False, repr=False)
-    """Whether the cluster can use a retry for a chosen delay. That needs level 9."""
     _at_most_once: bool = field(default=False, repr=False)
     _store: Store = field(default=NoStore(), repr=False, compare=False)
     _has_returned: bool = field(default=False, repr=False, compare=False)
+    _counts_delays: bool = field(default=False, repr=False)
+    """Whether the cluster can use a retry for a chosen delay. That needs level 9."""
     _kill_after: float = field(default=KILL_AFTER_MS / 1000, repr=False)
     _is_stopping: Callable[[], bool] = field(default=bool, repr=False)
     _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
