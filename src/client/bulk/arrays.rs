@@ -23,7 +23,6 @@ struct Selected {
 }
 
 impl Elements {
-    #[cfg(feature = "server")]
     pub(crate) fn of(&self, array: JobId) -> &[JobId] {
         self.0.get(&array).map_or(&[], |it| &it.ids)
     }
