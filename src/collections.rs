@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Replacements for `collect` that insert the items one by one.
 pub(crate) trait CollectExt: Iterator + Sized {
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only the server uses it"))]
     fn collect_set(self) -> BTreeSet<Self::Item>
     where
         Self::Item: Ord,
