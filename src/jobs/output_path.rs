@@ -1,7 +1,9 @@
 //! The path of a file that receives a command's stdout or stderr, with its placeholders.
 
-use crate::jobs::command_setup::CHDIR_BYTES_MAX;
 use crate::types::JobId;
+
+/// Maximum length of a path: Linux's `PATH_MAX` without the final zero byte.
+const PATH_BYTES_MAX: usize = 4095;
 
 /// Replaces `{id}` and `{attempt}`. A doubled brace stands for itself.
 pub(crate) fn fill(mut path: &str, id: JobId, attempt: u32) -> Result<String, String> {
@@ -23,9 +25,9 @@ pub(crate) fn fill(mut path: &str, id: JobId, attempt: u32) -> Result<String, St
 
 /// Returns an error message if the path is invalid.
 pub(super) fn fault(path: &str) -> Option<String> {
-    if path.is_empty() || path.len() > CHDIR_BYTES_MAX || path.contains('\0') {
+    if path.is_empty() || path.len() > PATH_BYTES_MAX || path.contains('\0') {
         return Some(format!(
-            "the path must be 1 to {CHDIR_BYTES_MAX} bytes long and contain no zero byte"
+            "the path must be 1 to {PATH_BYTES_MAX} bytes long and contain no zero byte"
         ));
     }
     fill(path, JobId([0; 16]), 0).err()
