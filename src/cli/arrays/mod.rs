@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
-use crate::cli::submit::array::INDEX;
+use crate::cli::submit::array_args::INDEX;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;

@@ -1,6 +1,7 @@
 //! The `submit` subcommand.
 
 pub(super) mod array;
+pub(super) mod array_args;
 pub mod atomic;
 pub mod batch;
 pub mod batch_lines;

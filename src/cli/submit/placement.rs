@@ -9,7 +9,7 @@ use std::str::FromStr;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::submit::SubmitArgs;
-use crate::cli::submit::array::ArrayArgs;
+use crate::cli::submit::array_args::ArrayArgs;
 use crate::cli::submit::here;
 use crate::cli::submit::word::Word;
 use crate::cli::support::exit::{Failure, narrate};

@@ -1,6 +1,6 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
-use crate::cli::submit::array::{INDEX, LINE};
+use crate::cli::submit::array_args::{INDEX, LINE};
 use crate::cli::submit::payload_template::PayloadTemplate;
 use crate::cli::submit::placement::Placement;
 use crate::cli::submit::word::{Word, columns, has_placeholder};

@@ -1,6 +1,6 @@
 //! Parses and fills the `{column}` placeholders in one word of a template.
 
-use crate::cli::submit::array::{INDEX, LINE};
+use crate::cli::submit::array_args::{INDEX, LINE};
 use crate::format::display::plain;
 
 /// Maximum columns listed in an error.

@@ -1,0 +1,92 @@
+//! The flags `--array` and `--each-line`, and the indexes and lines that they select.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use crate::cli::submit::range;
+use crate::cli::support::exit::Failure;
+use crate::cli::support::text_stream::TextStream;
+use crate::jobs::dependencies::array::ELEMENTS_MAX;
+
+/// The placeholder and the metadata entry for an element's index.
+pub(in crate::cli) const INDEX: &str = "index";
+pub(super) const LINE: &str = "line";
+
+/// Maximum total size of the lines of `--each-line`, which are held in memory.
+const LINES_BYTES_MAX: usize = 256 << 20;
+
+/// The flags that make `submit` create an array.
+#[derive(Clone, Debug, Args)]
+pub(in crate::cli) struct ArrayArgs {
+    /// Submit one job per index, such as 1-100, 0-90:10 or 1,5,8-10, and print one id for them all.
+    ///
+    /// {index} is replaced wherever --csv replaces a column. The id works with wait, status,
+    /// cancel, dead retry and --after. With --wait, the command ends like `raftq wait ID`.
+    #[arg(long, value_name = "RANGE", conflicts_with = "each_line")]
+    #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
+    array: Option<String>,
+
+    /// Like --array, with one job per line of a file or stdin (-), skipping blank lines.
+    ///
+    /// {line} is the line, which is never split into words, and {index} is its number.
+    #[arg(long, value_name = "FILE|-")]
+    #[arg(conflicts_with_all = ["batch", "csv", "lines", "atomic", "replace"])]
+    pub(super) each_line: Option<PathBuf>,
+}
+
+impl ArrayArgs {
+    pub(in crate::cli) fn is_set(&self) -> bool {
+        self.array.is_some() || self.each_line.is_some()
+    }
+
+    /// Returns each element's index and line.
+    pub(super) fn values(&self) -> Result<Vec<[String; 2]>, Failure> {
+        let Some(path) = &self.each_line else {
+            let indexes = range::indexes(self.array.as_deref().unwrap_or_default());
+            let indexes = indexes.map_err(|why| rejected("--array", &why))?;
+            return Ok(indexes.into_iter().map(|index| [index, String::new()]).collect());
+        };
+        if path == Path::new("-") {
+            return read_lines(io::stdin().lock());
+        }
+        let file = File::open(path).map_err(|error| {
+            Failure::usage(format!("cannot read the lines from {}: {error}", path.display()))
+        })?;
+        read_lines(file)
+    }
+}
+
+fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
+    let (mut text, mut values, mut bytes) = (TextStream::new(source), Vec::new(), 0);
+    loop {
+        let number = text.line_number();
+        let fault = |why: &str| rejected(&format!("--each-line: line {number}"), why);
+        let Some(line) = text.line().map_err(|why| fault(&why))? else { break };
+        bytes += line.len() + 1;
+        if bytes > LINES_BYTES_MAX {
+            return Err(fault(&format!("the lines have more than {LINES_BYTES_MAX} bytes")));
+        }
+        if line.trim().is_empty() {
+            continue;
+        }
+        if values.len() == ELEMENTS_MAX as usize {
+            return Err(fault(&range::too_many()));
+        }
+        values.push([number.to_string(), line]);
+    }
+    // There would be no id to print, and an empty input often means that its producer has failed.
+    if values.is_empty() {
+        return Err(rejected("--each-line", "the input has no lines"));
+    }
+    Ok(values)
+}
+
+/// Every line of `why` after the first becomes a hint.
+pub(super) fn rejected(place: &str, why: &str) -> Failure {
+    let mut lines = why.lines();
+    let first = lines.next().unwrap_or_default();
+    lines.fold(Failure::usage(format!("{place}: {first}; nothing was submitted")), Failure::hint)
+}
