@@ -136,8 +136,9 @@ pub struct SubmitArgs {
     /// an empty cell.
     ///
     /// Placeholders also work in --queue, --tag, --slots, --need, --meta, --stdout, --stderr and
-    /// --payload. If the payload is JSON, such as '{"to":"{email}"}', cells are escaped. With --queue and neither a
-    /// command nor --payload, each row becomes a payload: a JSON object of its cells.
+    /// --payload. If the payload is JSON, such as '{"to":"{email}"}', cells are escaped. With
+    /// --queue and neither a command nor --payload, each row becomes a payload: a JSON object of
+    /// its cells.
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "id"])]
     pub csv: Option<PathBuf>,
 
