@@ -707,7 +707,7 @@ fn updated(jobs: u64) -> Cost {
     let options = Box::new(Correction { priority: Some(9), ..Correction::default() });
     Node::new(fixture).longest(|node| {
         node.ask(Request::UpdateJobs { ids: ids(0..count), options, for_retry: false });
-        assert_eq!(node.machine().job(id(0)).unwrap().options().priority, 9);
+        assert_eq!(node.machine().job(id(0)).map(|job| job.options().priority), Some(9));
     })
 }
 
