@@ -51,7 +51,7 @@ impl Machine {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
                 Status::Pending | Status::Running => resolved.waits |= 1 << bit,
                 Status::Completed => {}
-                Status::Failed | Status::Cancelled if self.stopping.get(*id).is_some() => {
+                Status::Failed | Status::Cancelled if self.is_stopping(*id) => {
                     resolved.waits |= 1 << bit
                 }
                 Status::Failed | Status::Cancelled => {
@@ -134,10 +134,7 @@ impl Machine {
         order: u64,
         batch: Option<(JobId, u64)>,
     ) {
-        if self.dependencies.is_awaited(job)
-            && self.stopping.get(job).is_none()
-            && !self.is_stopping_array(job)
-        {
+        if self.dependencies.is_awaited(job) && !self.is_stopping(job) {
             let below = self.next_sequence;
             self.dependencies.note(order, Due::Ended { job, status, below });
         }
@@ -308,7 +305,7 @@ impl Machine {
     pub(in crate::queue) fn is_batch_suspended(&self, callback: &Job) -> bool {
         let has_failures = callback.members().is_some_and(|members| members.ended_badly() > 0);
         has_failures && callback.constraints().awaits_retries
-            || self.stopping.in_batch(callback.id).is_some()
+            || self.stopping_member(callback).is_some()
     }
 
     /// Releases a retried callback whose members have finished, whatever their results. This is the

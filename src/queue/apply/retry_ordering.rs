@@ -53,7 +53,7 @@ impl Machine {
     pub(in crate::queue) fn unfinished_prerequisites(&self, job: &Job) -> u64 {
         let is_unfinished = |id: JobId| {
             self.prerequisite(job, id).is_some_and(|other| !other.status.is_final())
-                || self.stopping.get(id).is_some()
+                || self.is_stopping(id)
         };
         let after = job.options().after.as_slice().iter().enumerate();
         after.filter(|(_, id)| is_unfinished(**id)).fold(0, |bits, (bit, _)| bits | 1 << bit)
@@ -141,7 +141,7 @@ impl Machine {
             let waits = if runs_after_failure { self.unfinished_prerequisites(job) } else { 0 };
             let has_unfinished_member = constraints.counts_members
                 && (job.members().is_some_and(|members| members.open > 0)
-                    || self.stopping.in_batch(id).is_some());
+                    || self.stopping_member(job).is_some());
             if waits != 0 {
                 self.change(id, |job| job.with_extra(|extra| extra.waits = waits));
             }
@@ -173,6 +173,9 @@ impl Machine {
                     (it.has_lost_member, it.awaits_retries) = (true, false);
                 });
             });
+            self.check_batch(id);
+        } else if job.is_array() {
+            // The callback may have been waiting for the array's elements to stop.
             self.check_batch(id);
         }
     }

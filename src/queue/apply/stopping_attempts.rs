@@ -119,6 +119,15 @@ impl Stopping {
         self.get(*job).filter(|_| *batch == callback)
     }
 
+    /// Iterates over the callbacks of the batches that have a stopping member.
+    fn batches(&self) -> impl Iterator<Item = JobId> {
+        let first = self.by_batch.keys().next().map(|(batch, _)| *batch);
+        std::iter::successors(first, move |previous: &JobId| {
+            let rest = self.by_batch.range((*previous, JobId([u8::MAX; 16]))..);
+            rest.map(|((batch, _), ())| *batch).find(|batch| batch != previous)
+        })
+    }
+
     /// Returns the stopping attempt that blocks a job. The attempt belongs either to this job or to
     /// a job with the same unique key.
     pub(in crate::queue) fn blocker_of(&self, job: &Job) -> Option<&StoppingAttempt> {
@@ -172,6 +181,28 @@ impl Stopping {
 impl Machine {
     pub(crate) fn stopping(&self) -> &Stopping {
         &self.stopping
+    }
+
+    /// Returns whether a job has a stopping attempt, or is an array with a stopping element.
+    pub(in crate::queue) fn is_stopping(&self, id: JobId) -> bool {
+        self.stopping.get(id).is_some() || self.is_stopping_array(id)
+    }
+
+    /// Returns a stopping member of a batch, or a stopping element of a cancelled array in it.
+    pub(in crate::queue) fn stopping_member(&self, callback: &Job) -> Option<&StoppingAttempt> {
+        let own = self.stopping.in_batch(callback.id);
+        if own.is_some() || self.level < Level::PLACEMENT || callback.members()?.cancelled == 0 {
+            return own;
+        }
+        let is_member = |job: &Job| {
+            job.is_array()
+                && job.status == Status::Cancelled
+                && job.options().batch == Some(callback.id)
+                && job.sequence > callback.sequence
+        };
+        let array =
+            self.stopping.batches().find(|id| self.jobs.get(id).is_some_and(|it| is_member(it)))?;
+        self.stopping.in_batch(array)
     }
 
     /// Returns how many of a worker's slots are occupied by stopping attempts.

@@ -78,7 +78,7 @@ impl Machine {
             batch(job),
             self.stopping
                 .blocker_of(job)
-                .or(self.stopping.in_batch(job.id))
+                .or_else(|| self.stopping_member(job))
                 .map(|it| stopping(self, it)),
             self.key_user(job).map(key_in_use),
             rules.paused_ms.map(|since_ms| JobReason::Paused { since_ms }),

@@ -109,11 +109,14 @@ impl Machine {
         self.stopping.in_batch(id).is_some() && self.jobs.get(&id).is_some_and(|it| it.is_array())
     }
 
-    /// Notifies the dependents of a cancelled array once its last element has stopped.
+    /// Notifies the dependents and the batch of a finished array once its last element has stopped.
     pub(super) fn notify_if_array_stopped(&mut self, id: JobId) {
-        let is_cancelled = |job: &Job| job.is_array() && job.status == Status::Cancelled;
-        if self.jobs.get(&id).is_some_and(|it| is_cancelled(it)) && !self.is_stopping_array(id) {
-            self.notify_dependents(id, Status::Cancelled);
+        let array = self.jobs.get(&id).filter(|it| it.is_array() && it.status.is_final());
+        let Some(array) = array.filter(|_| !self.is_stopping_array(id)) else { return };
+        let (status, batch) = (array.status, array.options().batch);
+        self.notify_dependents(id, status);
+        if let Some(callback) = batch {
+            self.check_batch(callback);
         }
     }
 }

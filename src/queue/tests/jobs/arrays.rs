@@ -92,6 +92,38 @@ fn a_retried_element_makes_the_steps_of_a_dependent_stale() {
     assert_eq!(rig.retry(100), RetryOutcome::Refused(Status::Failed));
 }
 
+#[test]
+fn later_work_waits_until_a_cancelled_array_has_stopped() {
+    let rig = &mut Rig::restoring(Level::PLACEMENT).with_worker(4);
+    let held = Options { hold: true, ..Options::default() };
+    let after_failed = Some(AfterFailed::Run);
+    let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
+    let dependent = |number| {
+        let after = JobIds::new([id(ARRAY)]);
+        command_with(number, Options { after, after_failed, ..Options::default() })
+    };
+    rig.submit_all([
+        command_with(100, Options { after_failed, ..held.clone() }),
+        command_with(ARRAY, Options { batch: Some(id(100)), setup, ..held }),
+        element(0),
+        dependent(101),
+    ]);
+    rig.apply(Command::CloseBatch(id(100)));
+    rig.cancel(101);
+    let job = element(0).id;
+    assert_eq!(rig.assign(vec![Pair { job, ..pair(0, "w", 1) }]), 1);
+    let fence = rig.machine.job(job).unwrap().fence().unwrap();
+    rig.apply(Command::CancelJob(vec![job, id(ARRAY)]));
+    assert_eq!(rig.status(ARRAY), Status::Cancelled);
+    assert_eq!(rig.retry(101), RetryOutcome::Retried);
+    rig.submit_all([dependent(102)]);
+    assert_eq!(rig.scheduled().len(), 0);
+    rig.report(StatusUpdate { job, fence, verdict: verdict(false) });
+    let mut started = rig.start();
+    started.sort_unstable();
+    assert_eq!(started, [100, 101, 102]);
+}
+
 proptest! {
     #[test]
     fn status_follows_the_elements(steps in prop::collection::vec((0..6_u8, 0..2_u64), 0..16)) {
