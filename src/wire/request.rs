@@ -483,7 +483,7 @@ requests! {
         GetWorkflow { id: JobId } = GET_WORKFLOW,
         /// Changes the options of pending jobs: `Reply::Retried`. Leader only.
         UpdateJobs {
-            /// At most [`WAIT_JOBS_MAX`].
+            /// At most [`BATCH_JOBS_MAX`], because each job's options are copied and validated.
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
             options: Box<Correction>,
@@ -641,7 +641,7 @@ impl Request {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
             }
             Self::UpdateJobs { ids, options, .. } => {
-                check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
+                check_count(name, "ids", ids.len(), BATCH_JOBS_MAX)?;
                 check_fault(name, options.fault())?;
             }
             Self::WaitJobs { ids, wait_ms } => {

@@ -701,7 +701,7 @@ fn hurried(jobs: u64) -> Cost {
 }
 
 fn updated(jobs: u64) -> Cost {
-    let (mut fixture, count) = (at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
+    let (mut fixture, count) = (at_level_7(), jobs.min(BATCH_JOBS_MAX as u64));
     fixture.0.apply_level(fixture.0.applied_index().next(), Level::PLACEMENT);
     fixture.submit((0..jobs).map(|at| in_group(at, at, Options::default())));
     let options = Box::new(Correction { priority: Some(9), ..Correction::default() });

@@ -9,7 +9,7 @@ use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::NewJob;
 use crate::jobs::job::correction::Correction;
 use crate::types::JobId;
-use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
+use crate::wire::message::{BATCH_JOBS_MAX, Code, Refusal, Reply, Request};
 
 impl Client {
     /// Changes the options of pending jobs, and of the pending elements of arrays.
@@ -81,7 +81,7 @@ impl Client {
         correction: &Correction,
         for_retry: bool,
     ) -> Result<Results, Error> {
-        let (mut results, mut part_len) = (Results::with_capacity(ids.len()), WAIT_JOBS_MAX);
+        let (mut results, mut part_len) = (Results::with_capacity(ids.len()), BATCH_JOBS_MAX);
         while let Some(part) = ids.get(results.len()..).and_then(|it| it.chunks(part_len).next()) {
             let options = Box::new(correction.clone());
             match self.ask(Request::UpdateJobs { ids: part.to_vec(), options, for_retry }).await {

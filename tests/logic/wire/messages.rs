@@ -276,7 +276,13 @@ fn lists_at_their_bound_pass_and_one_more_is_refused_by_name() {
             leaving: false,
         })
     };
-    let bounds: [(&dyn Fn(usize) -> Request, usize); 6] = [
+    let correct = |count| Request::UpdateJobs {
+        ids: ids(count),
+        options: serde_json::from_str(r#"{"priority": 1}"#).unwrap(),
+        for_retry: false,
+    };
+    let bounds: [(&dyn Fn(usize) -> Request, usize); 7] = [
+        (&correct, BATCH_JOBS_MAX),
         (&new, BATCH_JOBS_MAX),
         (&together, ATOMIC_JOBS_MAX),
         (&updates, BATCH_UPDATES_MAX),
