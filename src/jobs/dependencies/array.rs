@@ -35,9 +35,9 @@ impl Options {
             return Some(format!("an array has 1 to {ELEMENTS_MAX} elements, not {size}"));
         }
         let waits = !self.after.is_empty() || self.after_failed.is_some() || self.group.is_some();
-        (!self.hold || waits || self.replace).then(|| {
-            "an array requires `hold`, and cannot have `after`, `after_failed`, `group` or \
-             `replace`: set them on its elements"
+        (!self.hold || waits || self.replace || self.ttl_ms.is_some()).then(|| {
+            "an array requires `hold`, and cannot have `after`, `after_failed`, `group`, \
+             `replace` or `ttl`: set them on its elements"
                 .into()
         })
     }

@@ -48,6 +48,15 @@ fn each_option_of_an_array_requires_level_9() {
 }
 
 #[test]
+fn an_array_cannot_have_a_ttl() {
+    let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
+    let options = Options { hold: true, setup, ..Options::default() };
+    assert_eq!(options.array_fault(), None);
+    let fault = Options { ttl_ms: Some(1_000), ..options }.array_fault();
+    assert!(fault.unwrap().contains("`ttl`"));
+}
+
+#[test]
 fn an_incomplete_array_never_completes() {
     let rig = &mut array(3, 1);
     run(rig, 0, true);
