@@ -190,7 +190,8 @@ proptest! {
             let is_running = rig.status(number) == Status::Running;
             match event {
                 0..3 => {
-                    if rig.try_assign(number) && is_reader {
+                    let is_assigned = rig.try_assign(number);
+                    if is_assigned && is_reader {
                         found = input(rig);
                         prop_assert!(saved.is_none_or(|it| it == found) || !found.1);
                     }
