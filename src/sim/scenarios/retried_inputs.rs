@@ -37,9 +37,14 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.wait_until("a retried job does not finish", &|machine| {
         is_final(machine, input) && is_final(machine, reader)
     })?;
+    let before = scenario.world.leader_machine().and_then(|machine| machine.job(reader)?.fence());
     scenario.call(Request::RestartJobs { ids: vec![reader], ignore_after: false })?;
-    scenario.wait_until("a restarted job does not complete", &|machine| {
-        machine.status_of(reader) == Some(Status::Completed)
+    // A simulated command sometimes exits with 1. A job that the cluster stops has no exit code.
+    scenario.wait_until("a restarted job does not run to its end", &|machine| {
+        machine.job(reader).is_some_and(|job| {
+            let has_exited = job.ending.as_ref().is_some_and(|it| it.exit_code.is_some());
+            job.status == Status::Completed || has_exited && job.fence() > before
+        })
     })
 }
 
