@@ -253,12 +253,17 @@ impl Connection {
 
     /// Classifies the next response, and skips notifications.
     pub fn outcome(&mut self) -> io::Result<Outcome> {
+        Ok(self.error_code()?.map_or(Outcome::Allowed, of_code))
+    }
+
+    /// Returns the next response's error code, or `None` for a success. Skips notifications.
+    pub fn error_code(&mut self) -> io::Result<Option<Code>> {
         loop {
             let frame = self.receive()?;
             match (Reply::from_frame(&frame), Reject::from_frame(&frame)) {
-                (Ok(Reply::Refused(refusal)), _) => return Ok(of_code(refusal.code)),
-                (Ok(_), _) => return Ok(Outcome::Allowed),
-                (_, Ok(reject)) => return Ok(of_code(reject.code)),
+                (Ok(Reply::Refused(refusal)), _) => return Ok(Some(refusal.code)),
+                (Ok(_), _) => return Ok(None),
+                (_, Ok(reject)) => return Ok(Some(reject.code)),
                 (Err(_), Err(_)) => {}
             }
         }

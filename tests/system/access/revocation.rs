@@ -83,15 +83,16 @@ fn the_worker_of_a_removed_node_gets_no_more_jobs() {
         Connector::new(&read("ca.crt"), Some((&read("node.crt"), &read("node.key")))).unwrap();
     let tunnels = [1, 2].map(|id| tunnel::to(cluster.addr(id).parse().unwrap(), tls.clone()));
     let (worker, incarnation) = (WorkerId::built_in(NodeId(3)), Incarnation(1 << 60));
-    // Only the leader's outcome matters, because the follower redirects.
+    // Returns whether a node accepts the request. On a slow host, the worker's lease can expire
+    // between two requests, so any error is possible.
     let ask = |request: &Request| {
         let at = |addr: &std::net::SocketAddr| {
             let mut connection = Connection::new(Caller::owner().connect(&addr.to_string()).ok()?);
             connection.greet(&Hello::client("raftq worker/0")).ok()?.ok()?;
             connection.send(&request.to_frame(1)).ok()?;
-            connection.outcome().ok().filter(|outcome| *outcome != Outcome::Redirected)
+            connection.error_code().ok()
         };
-        tunnels.iter().filter_map(at).any(|outcome| outcome == Outcome::Allowed)
+        tunnels.iter().filter_map(at).any(|code| code.is_none())
     };
     let register = Request::RegisterWorker(Registration {
         worker: worker.clone(),
