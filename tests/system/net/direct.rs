@@ -116,7 +116,8 @@ fn request_that_was_answered_is_not_given_up_afterwards() {
 /// a response, which the session must finish before it writes the rest.
 #[test]
 fn answers_of_a_client_that_does_not_read_are_whole_when_it_does() {
-    let patience = Patience { request: PATIENCE, write: PATIENCE, ..Patience::default() };
+    // The first request stays open during the round trips of all the others.
+    let patience = Patience { request: PATIENCE * 20, write: PATIENCE, ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
     SockRef::from(&client.stream).set_recv_buffer_size(64 << 10).unwrap();
