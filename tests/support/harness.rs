@@ -286,11 +286,17 @@ impl Cluster {
 
     /// Sends a signal to a node, by its name. After `STOP`, waits until the node has stopped.
     pub fn signal(&self, id: usize, signal: &str) {
-        let done = Command::new("kill")
-            .args([&format!("-{signal}"), &self.pid(id).to_string()])
-            .status()
-            .expect("kill");
-        assert!(done.success(), "kill -{signal} node {id}");
+        let number = match signal {
+            "CONT" => Signal::CONT,
+            "HUP" => Signal::HUP,
+            "INT" => Signal::INT,
+            "KILL" => Signal::KILL,
+            "STOP" => Signal::STOP,
+            "TERM" => Signal::TERM,
+            _ => panic!("unknown signal {signal}"),
+        };
+        let child = self.nodes[id - 1].child.as_ref().expect("the node runs");
+        kill_process(Pid::from_child(child), number).expect("the signal is sent");
         // The other threads keep running until one thread is scheduled and takes the signal.
         let start = Instant::now();
         while signal == "STOP" && !has_stopped_thread(self.pid(id)) {

@@ -202,8 +202,11 @@ fn jobs_of_a_dead_node_and_of_a_frozen_one_run_elsewhere_under_a_higher_fence() 
         .map(|job| pid_of(&text(&job["id"]), &text(&job["fence"])).expect("its process"))
         .collect();
     let start = Instant::now();
-    cluster.kill(dead);
+    // A victim that outlives the other by over 0.5 s can be assigned its jobs, so nothing may wait
+    // between the two signals.
+    cluster.signal(dead, "KILL");
     cluster.signal(frozen, "STOP");
+    cluster.kill(dead);
     for job in &before {
         let id = text(&job["id"]);
         let after = until("running elsewhere", || {
