@@ -10,6 +10,7 @@ use raftq::worker::clock::Moment;
 use rustix::process::{Signal, kill_process};
 
 use super::world::{GRACE, Mood, State, World, lives};
+use crate::support::repeat::repeat;
 
 #[test]
 fn guard_death_loses_the_worker_and_kills_commands() {
@@ -180,6 +181,10 @@ fn guard_frozen_without_a_leader_is_killed_when_the_lease_ends() {
 
 #[test]
 fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() {
+    repeat("freeze the guard between SIGTERM and SIGKILL", 5, stop_with_a_frozen_guard);
+}
+
+fn stop_with_a_frozen_guard() -> Result<(), String> {
     let mut world = World::without_notes("petrified", Duration::from_millis(100));
     world.begin(
         1,
@@ -188,9 +193,17 @@ fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() 
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));
     let start = Moment::now();
     let stopping = world.stopping();
-    // Freeze the guard between SIGTERM and SIGKILL.
+    world.until("the command is signalled", |_| !world.file("asked").is_empty() || !lives(pid));
+    let frozen = kill_process(guard, Signal::STOP);
+    // SIGKILL is due after 0.5 s, and the guard may exit after that.
+    let took = Moment::now().since(start);
+    if took >= Duration::from_millis(500) {
+        kill_process(guard, Signal::CONT).ok();
+        task::block_on(stopping);
+        return Err(format!("the freeze came after {took:?}"));
+    }
+    frozen.unwrap();
     world.pid_in("asked");
-    kill_process(guard, Signal::STOP).unwrap();
     let mut alive = false;
     world.until("it leaves", |state| {
         let left = state.releases.iter().any(|release| release.leaving);
@@ -202,6 +215,7 @@ fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() 
     let report = task::block_on(stopping);
     assert_eq!(report, (0, 1));
     assert!(Moment::now().since(start) < Duration::from_secs(6));
+    Ok(())
 }
 
 #[test]

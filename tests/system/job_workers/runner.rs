@@ -366,7 +366,8 @@ fn stop_lets_commands_end_and_gives_back_what_waits() {
 
 #[test]
 fn stop_ends_what_outlasts_the_grace_and_gives_it_back() {
-    let mut world = World::new("overtime", 2, Duration::from_millis(200));
+    // Half of the grace period lies between SIGTERM and SIGKILL, and the trap must run within it.
+    let mut world = World::new("overtime", 2, Duration::from_secs(6));
     world.begin(1, "trap '' TERM; echo $$ > deaf; while :; do sleep 0.1; done");
     world.begin(
         2,

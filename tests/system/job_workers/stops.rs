@@ -5,9 +5,11 @@ use std::time::Duration;
 use async_std::task;
 use raftq::replica::view::Deaths;
 use raftq::types::Fence;
+use raftq::worker::clock::Moment;
 use rustix::process::{Signal, kill_process};
 
 use super::world::{self, GRACE, Mood, World, lives};
+use crate::support::repeat::repeat;
 
 fn nobody_answers(world: &World) {
     let mut state = world.leader.state();
@@ -19,15 +21,26 @@ fn nobody_answers(world: &World) {
 /// When all nodes stop at once, no leader receives the last results.
 #[test]
 fn unacknowledged_stop_is_resent_before_registration() {
+    repeat("finish a command before its SIGTERM", 5, resend_an_unacknowledged_stop);
+}
+
+fn resend_an_unacknowledged_stop() -> Result<(), String> {
     let mut world = World::new("unheard-stop", 2, Duration::from_secs(2));
     let former = world.worker().incarnation();
     world.begin(1, "echo $$ > pid; while [ ! -e go ]; do sleep 0.01; done; echo whole");
     world.begin(2, "echo $$ > long; exec sleep 600");
     let pids = [world.pid_in("pid"), world.pid_in("long")];
     nobody_answers(&world);
+    let start = Moment::now();
     let stopping = world.stopping();
     world.touch("go");
+    world.gone(pids[0]);
+    let took = Moment::now().since(start);
     let report = task::block_on(stopping);
+    // With this grace period, SIGTERM is due after 0.8 s.
+    if took >= Duration::from_millis(800) {
+        return Err(format!("the command exited after {took:?}"));
+    }
     assert_eq!(report, (0, 1));
     assert!(!pids.into_iter().any(lives));
 
@@ -50,6 +63,7 @@ fn unacknowledged_stop_is_resent_before_registration() {
     world.until("it registers once more", |state| !state.registrations.is_empty());
     let state = world.leader.state();
     assert!(state.updates.is_empty() && state.releases.is_empty(), "{:?}", state.said);
+    Ok(())
 }
 
 /// The leader may have assigned jobs that the worker never received, or that its guard killed.
@@ -94,12 +108,23 @@ fn command_ended_by_a_signal_shortly_before_a_stop_is_given_back() {
         ("signalled", "echo $$ > pid; exec sleep 600"),
         ("shell", "trap 'exit 143' TERM; echo $$ > pid; while :; do sleep 0.05; done"),
     ] {
-        let mut world = World::new(name, 1, GRACE);
-        world.begin(1, script);
-        let pid = world.pid_in("pid");
-        kill_process(pid, Signal::TERM).unwrap();
-        world.gone(pid);
-        assert_eq!(world.stop(), (0, 1));
+        // The worker waits 0.5 s for its own signal.
+        let (world, report) = repeat("stop within 0.5 s of a signal", 5, || {
+            let mut world = World::new(name, 1, GRACE);
+            world.begin(1, script);
+            let pid = world.pid_in("pid");
+            let start = Moment::now();
+            kill_process(pid, Signal::TERM).unwrap();
+            world.gone(pid);
+            let stopping = world.stopping();
+            let took = Moment::now().since(start);
+            let report = task::block_on(stopping);
+            if took >= Duration::from_millis(500) {
+                return Err(format!("the stop came after {took:?}"));
+            }
+            Ok((world, report))
+        });
+        assert_eq!(report, (0, 1));
         let state = world.leader.state();
         assert!(state.updates.is_empty(), "{name}: {:?}", state.updates);
         assert!(state.has_left());
