@@ -1,6 +1,6 @@
 //! `show` reads a job with its lease, usage and steps, from a current node and from an older one.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftq::blocking::Client;
 use raftq::types::Level;
@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::fake_node::{FakeNode, json, stderr, stdout};
 use crate::support::harness::{Cluster, until};
 use crate::support::http::get;
+use crate::support::repeat::repeat;
 
 const SCRIPT: &str = r#"raftq step sum -- echo 42 && until [ -e "$0" ]; do sleep 0.05; done"#;
 
@@ -92,9 +93,17 @@ fn one_request_returns_usage_and_steps_at_any_consistency() {
     cluster.wait_whole();
     let now = applied(&cluster, &id);
     for flags in [&[][..], &["--stale"], &["--at-index", now.as_str()]] {
-        let before = requests(&cluster);
-        assert_eq!(cluster.json(&[&["show", id.as_str()][..], flags].concat()), finished);
-        assert_eq!(requests(&cluster) - before, 1, "{flags:?}");
+        let count = repeat("show a job without a ping", 10, || {
+            let (before, began) = (requests(&cluster), Instant::now());
+            assert_eq!(cluster.json(&[&["show", id.as_str()][..], flags].concat()), finished);
+            let (took, count) = (began.elapsed(), requests(&cluster) - before);
+            // After 0.5 s without a response, the client sends a ping, which counts as a request.
+            if count == 2 && took >= Duration::from_millis(500) {
+                return Err(format!("it took {took:?} and 2 requests"));
+            }
+            Ok(count)
+        });
+        assert_eq!(count, 1, "{flags:?}");
     }
 }
 
