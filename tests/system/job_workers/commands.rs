@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use raftq::types::{Fence, WorkerId};
 use raftq::wire::message::{Code, Reply, Request};
@@ -14,6 +15,7 @@ use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::http;
 use crate::support::probe::add_token;
+use crate::support::repeat::repeat;
 
 /// A `raftq` process whose stdout and stderr go to one file. It is killed on drop.
 pub(super) struct Process {
@@ -267,9 +269,17 @@ fn live_output_is_served_by_every_node_and_after_an_election() {
         assert!(matches!(reply, Ok(Reply::Output(it)) if it.bytes == "one\n"));
         let path = format!("/api/v1/jobs/{job}/output");
         assert_eq!(http::get(cluster.addr(node), &path).text(), "one\n");
-        // A page is sent without the output if the worker takes more than 0.7 s.
-        let page = || http::get(cluster.addr(node), &format!("/jobs/{job}"));
-        until("the page has the output", || page().text().contains(">one\n<").then_some(()));
+        // A page waits 0.7 s for the output, and a new leader waits 0.5 s for the worker.
+        let page = repeat("fetch the output in time for the page", 10, || {
+            let began = Instant::now();
+            let page = http::get(cluster.addr(node), &format!("/jobs/{job}")).text();
+            let took = began.elapsed();
+            if took >= Duration::from_millis(500) && !page.contains(">one\n<") {
+                return Err(format!("the page took {took:?}"));
+            }
+            Ok(page)
+        });
+        assert!(page.contains(">one\n<"), "{page}");
     }
     let leader = cluster.leader();
     let mut reader = follow(&cluster, leader % 3 + 1, &job);
