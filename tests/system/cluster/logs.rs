@@ -11,6 +11,9 @@ use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{Cluster, until};
 use crate::support::http::get;
 
+/// A lease that no election outlasts, so that the command does not restart.
+const LONG_LEASE: [&str; 2] = ["--lease", "5m"];
+
 /// A running `raftq logs` process and its output.
 struct Following {
     child: Child,
@@ -85,7 +88,9 @@ fn output_is_seen_while_it_runs_from_every_node_and_afterwards() {
     let cluster = Cluster::start("logs", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let script = format!("echo one; {}; echo two >&2; printf three", gate.shell());
-    let id = submit(&cluster, &[], &script);
+    let id = submit(&cluster, &LONG_LEASE, &script);
+    // The follower of a pending job would print a notice.
+    runner(&cluster, &id, 1);
     let mut all: Vec<Following> = cluster
         .ids()
         .iter()
@@ -135,7 +140,7 @@ fn follower_goes_through_retries_and_ends_as_the_job_does() {
     let (text, told, code) = Following::begin(&cluster.addrs(), &[&waits]).end();
     assert_eq!((text.len(), told.trim(), code), (0, "raftq: waiting for a worker", Some(0)));
 
-    let id = submit(&cluster, &["--retries", "1", "--backoff", "1s"], &script);
+    let id = submit(&cluster, &["--retries", "1", "--backoff", "1s", "--lease", "5m"], &script);
     let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
     assert_eq!(following.line(), "attempt 1\n");
     gate.open();
@@ -158,9 +163,11 @@ fn follower_survives_the_leader_and_the_node_that_runs_the_job() {
         first.shell(),
         second.shell()
     );
+    // The lease outlasts a slow election, and expires soon after the job's node is killed.
+    let options = ["--lease", "8s", "--kill-after", "0s"];
     // Find a job that runs on a follower, so that killing the leader does not affect it.
     let (id, node, leader) = until("a job beside the leader", || {
-        let id = submit(&cluster, &[], &script);
+        let id = submit(&cluster, &options, &script);
         let node = runner(&cluster, &id, 1);
         let leader = cluster.leader();
         (node != leader).then_some((id, node, leader))
@@ -191,7 +198,7 @@ fn output_flood_is_bounded_and_gaps_are_reported() {
         gate.shell(),
         over.shell()
     );
-    let id = submit(&cluster, &[], &script);
+    let id = submit(&cluster, &LONG_LEASE, &script);
     let node = runner(&cluster, &id, 1);
     let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
     assert_eq!(following.line(), "begin\n");
@@ -226,7 +233,7 @@ fn library_worker_log_is_live_and_its_result_follows() {
     let cluster = Cluster::start("logs own", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let job = ["submit", "--queue", "own", "--payload", "x", "--keep-output", "1KiB"];
-    let id = cluster.ok(&job).trim().to_owned();
+    let id = cluster.ok(&[&job[..], &LONG_LEASE[..]].concat()).trim().to_owned();
     let client = raftq::Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
     let wait = gate.shell();
     let worker = raftq::Worker::new(&client).queue_blocking("own", move |job, _| {

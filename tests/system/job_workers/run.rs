@@ -147,7 +147,10 @@ fn assert_same_as_direct(cluster: &Cluster) {
 
 #[test]
 fn commands_on_nodes_behave_as_if_run_directly() {
-    assert_same_as_direct(&Cluster::start("run nodes", 3, &[]));
+    let cluster = Cluster::start("run nodes", 3, &[]);
+    // A slow election would outlast the default lease, and restart the command.
+    cluster.ok(&["cluster", "limits", "--lease", "5m"]);
+    assert_same_as_direct(&cluster);
 }
 
 #[test]
