@@ -189,7 +189,7 @@ fn follower_survives_the_leader_and_the_node_that_runs_the_job() {
 }
 
 #[test]
-fn output_flood_is_bounded_and_gaps_are_reported() {
+fn output_flood_is_followed_whole_in_bounded_memory() {
     const FLOOD: u64 = 100 << 20;
     let cluster = Cluster::start_exactly("logs flood", 3, &["--segment", "1MiB"], false);
     let (gate, over) = (Gate::new(&cluster, "gate"), Gate::new(&cluster, "over"));
@@ -226,6 +226,24 @@ fn output_flood_is_bounded_and_gaps_are_reported() {
     assert!((12 << 10..=16 << 10).contains(&kept.stdout.len()));
     assert!(kept.stdout.ends_with(b"end\n"));
     assert!(String::from_utf8_lossy(&kept.stderr).contains("only a part is kept"));
+}
+
+#[test]
+fn follower_reports_the_length_of_a_gap_and_fails() {
+    let cluster = Cluster::start("logs gap", 1, &["--output-keep", "0"]);
+    let gate = Gate::new(&cluster, "gate");
+    let script = format!("head -c 999999 /dev/zero; echo; {}", gate.shell());
+    let id = submit(&cluster, &LONG_LEASE, &script);
+    until("the end of the output", || {
+        cluster.raftq(&["logs", &id]).stdout.ends_with(b"\n").then_some(())
+    });
+    let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    let dropped = 1_000_000 - following.line().len();
+    gate.open();
+    let (rest, told, code) = following.end();
+    let notice = format!("raftq: ... {},{:03} bytes dropped\n", dropped / 1000, dropped % 1000);
+    assert!(told.starts_with(&notice) && told.contains("the output is incomplete"), "{told}");
+    assert_eq!((rest.len(), code), (0, Some(1)), "{told}");
 }
 
 #[test]
