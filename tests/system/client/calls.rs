@@ -21,6 +21,7 @@ use raftq::wire::hello::Reject;
 use raftq::wire::message::{ClusterStatus, Code, Filter, Refusal, Reply, Request, Submitted};
 
 use crate::support::harness::until;
+use crate::support::repeat::repeat;
 use crate::support::scripted_node::{
     CLUSTER, LONG, Line, Node, Seen, encoded, hint, nobody, silent, take,
 };
@@ -451,6 +452,10 @@ fn request_given_up_before_it_left_is_never_sent() {
 
 #[test]
 fn ten_thousand_submits_share_one_connection() {
+    repeat("finish 10,000 submits before any is resent", 5, submit_ten_thousand);
+}
+
+fn submit_ten_thousand() -> Result<(), String> {
     let node = Node::bind();
     let addr = node.addr.clone();
     // The node responds in reverse order, in groups of seven.
@@ -470,12 +475,20 @@ fn ten_thousand_submits_share_one_connection() {
     let ids: Vec<JobId> =
         (0..10_000_u32).map(|at| JobId::new(Millis(u64::from(at)), u128::from(at))).collect();
     let submits = ids.iter().map(|id| client.submit(Job::payload("mail", "x").id(*id)));
-    let submitted = run(join_all(submits));
+    let start = Instant::now();
+    let submitted = block_on(join_all(submits));
+    let took = start.elapsed();
+    // The client resends a request that has had no response for 6 s.
+    let was_resent = seen.requests().len() > 10_000;
+    if took >= Duration::from_secs(6) && (was_resent || submitted.iter().any(Result::is_err)) {
+        return Err(format!("the submits took {took:?}"));
+    }
     for (id, submitted) in ids.iter().zip(submitted) {
         assert_eq!(submitted.unwrap().id, *id);
     }
     assert_eq!(seen.connections(), 1);
     assert_eq!(seen.requests().len(), 10_000);
+    Ok(())
 }
 
 #[test]

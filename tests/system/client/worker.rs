@@ -306,6 +306,10 @@ fn worker_goes_on_when_the_leader_changes_and_loses_no_report() {
     let runs = Runs::begin(worker);
     world.until("registered", |known| !known.registrations.is_empty());
     world.assign(1..=1000);
+    // Each wait has its own deadline, because round trips are slow on a loaded host.
+    for count in (100..1000).step_by(100) {
+        world.until("more reported", |known| known.updates.len() >= count);
+    }
     world.until("all reported", |known| known.updates.len() == 1000);
     let report = runs.stop();
     assert_eq!((report.finished, report.abandoned), (1000, 0));

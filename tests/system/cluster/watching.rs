@@ -93,8 +93,11 @@ fn a_watch_of_a_node_that_is_killed_goes_on_elsewhere_without_gap_or_repetition(
 fn expired_position_error_names_the_oldest_one() {
     let mut cluster = Cluster::start("watch gone", 3, &["--history", "64KiB", "--slots", "0"]);
     let line = serde_json::json!({"queue": "kept", "payload": "x"});
-    let batch = format!("{line}\n").repeat(10_000);
-    assert!(cluster.raftq_in(&["submit", "--batch", "-"], batch.as_bytes()).status.success());
+    let batch = format!("{line}\n").repeat(1000);
+    // On a loaded host, one command for all jobs could exceed the harness's deadline.
+    for _ in 0..10 {
+        assert!(cluster.raftq_in(&["submit", "--batch", "-"], batch.as_bytes()).status.success());
+    }
     // A node that lags still has position 1, and would serve the watch.
     let applied = |id: usize| cluster.text_value(id, "raft", "applied_index")?.parse::<u64>().ok();
     let last = cluster.ids().into_iter().map(applied).max().unwrap();

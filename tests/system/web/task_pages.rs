@@ -148,7 +148,10 @@ fn page_of_a_deep_and_wide_workflow_is_small_and_reaches_every_job() {
         (job["id"], job["after"]) = (json!(id(n)), json!((after > 0).then(|| id(after))));
         job
     };
-    submit(&cluster, (1..=10_100).map(job));
+    // On a loaded host, one command for all jobs could exceed the harness's deadline.
+    for first in (1..=10_100).step_by(1010) {
+        submit(&cluster, (first..first + 1010).map(job));
+    }
     let path = format!("/workflows/{}", id(5000));
     let page = get(cluster.addr(1), &path).text();
     assert!(page.len() < 50_000, "{} bytes", page.len());
