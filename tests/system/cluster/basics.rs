@@ -131,8 +131,7 @@ fn killing_the_leader_again_and_again_loses_nothing_acknowledged() {
         assert_eq!(acknowledged.len(), (round + 1) * 10);
     }
     let ids: Vec<&str> = acknowledged.iter().map(String::as_str).collect();
-    let waited = cluster.raftq(&[&["wait"], &ids[..]].concat());
-    assert_eq!(waited.status.code(), Some(0), "{}", String::from_utf8_lossy(&waited.stderr));
+    wait_for_success(&cluster, &ids);
     for id in ids {
         assert_eq!(cluster.json(&["get", id])["status"], "completed");
     }
@@ -232,6 +231,13 @@ fn jobs_of_a_dead_node_and_of_a_frozen_one_run_elsewhere_under_a_higher_fence() 
     }
 }
 
+/// Waits in parts, because the harness gives each command one deadline.
+fn wait_for_success(cluster: &Cluster, ids: &[&str]) {
+    for part in ids.chunks(50) {
+        cluster.ok(&[&["wait"], part].concat());
+    }
+}
+
 #[test]
 fn all_nodes_killed_at_once_keep_every_acknowledged_job() {
     let mut cluster = Cluster::start("power", 5, &[]);
@@ -247,8 +253,7 @@ fn all_nodes_killed_at_once_keep_every_acknowledged_job() {
     }
     cluster.wait_whole();
     let ids: Vec<&str> = ids.lines().collect();
-    let waited = cluster.raftq(&[&["wait"], &ids[..]].concat());
-    assert_eq!(waited.status.code(), Some(0), "{}", String::from_utf8_lossy(&waited.stderr));
+    wait_for_success(&cluster, &ids);
     cluster.wait_digests(0);
 }
 
@@ -438,8 +443,7 @@ fn a_library_worker_completes_a_thousand_jobs_across_the_death_of_the_leader() {
     let ids = String::from_utf8(ids).unwrap();
     let ids: Vec<&str> = ids.lines().collect();
     assert_eq!(ids.len(), 1000);
-    let waited = cluster.raftq(&[&["wait"], &ids[..]].concat());
-    assert_eq!(waited.status.code(), Some(0), "{}", String::from_utf8_lossy(&waited.stderr));
+    wait_for_success(&cluster, &ids);
     stop.send(()).unwrap();
     let report = async_std::task::block_on(running).unwrap();
     assert!(report.finished >= 1000 - 16, "{report:?}");
