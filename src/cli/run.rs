@@ -3,10 +3,13 @@
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
+use rustix::process::getpid;
+use signal_hook::consts::SIGHUP;
 
 use crate::cli::config::flags;
 #[cfg(feature = "tls")]
@@ -14,10 +17,12 @@ use crate::cli::node::join;
 use crate::cli::submit::placement::warn_about_needs;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
+use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::{CommandLine, GROUPS, MainCommand, backup, dispatch, help};
 use crate::jobs::terminal::printable;
 use crate::node::journal;
 use crate::worker::guard::reset_inherited_signals;
+use crate::worker::proc::ignores_signal;
 
 /// Runs the program with these arguments (the first is its own name).
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -40,6 +45,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(report_parse_error(&error).code()),
     };
+    ignore_reloads_inside_job(&cli.verb);
     start_logging(log_level(&cli.verb));
     limit_executor(&cli.verb);
     let code = match dispatch(&cli) {
@@ -52,6 +58,16 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     ExitCode::from(code)
+}
+
+/// Keeps `pkill -HUP raftq`, which is meant for nodes and workers, from failing a job. A step has
+/// another process name instead. If it outlived a hangup, it could save its command's partial work.
+fn ignore_reloads_inside_job(verb: &MainCommand) {
+    let is_protected = own_attempt("wait").is_ok() && !matches!(verb, MainCommand::Step(_));
+    // A handler would undo `nohup` for child processes.
+    if is_protected && !ignores_signal(getpid(), SIGHUP) {
+        let _is_registered = signal_hook::flag::register(SIGHUP, Arc::default()).is_ok();
+    }
 }
 
 /// Only subcommands that run for a long time write a log.

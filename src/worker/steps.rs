@@ -25,8 +25,9 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::proc::{self, ENV_GUARD};
 
-/// The process name of `raftq step` while its command runs or its result is being saved.
-pub(crate) const RUNNING_NAME: &CStr = c"raftq-step";
+/// The process name of `raftq step` while its command runs or its result is being saved. It
+/// must not contain `raftq`, or `pkill -HUP raftq` would end the step.
+pub(crate) const RUNNING_NAME: &CStr = c"running-step";
 
 /// Interval between two scans of an attempt's processes.
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);

@@ -86,6 +86,20 @@ fn sighup_is_harmless_and_a_stop_is_extended_until_the_cleanup_has_ended() {
 }
 
 #[test]
+fn sighup_to_processes_named_raftq_fails_no_job() {
+    let (cluster, path) = (cluster("lifecycle reload", 1), path_with_raftq());
+    let args = ["worker", "--commands", "--command-path", &path];
+    let _worker = Process::start(&cluster, "w.log", &args, &[]);
+    for text in [
+        "raftq step a -- sh -c 'grep -q raftq /proc/$PPID/comm && kill -HUP $PPID; echo done'",
+        r#"exec raftq submit --wait -- sh -c "kill -HUP $$ && echo done""#,
+    ] {
+        let job = script(&cluster, KINDS[0], &["--lease", "10m"], text);
+        assert_eq!(result(&cluster, &job), "done\n", "{text}");
+    }
+}
+
+#[test]
 fn job_cannot_lengthen_a_stop_without_a_service_manager() {
     let cluster = cluster("lifecycle bound", 1);
     let mut worker =
