@@ -153,6 +153,7 @@ fn end_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
 /// On a node that has slots, [`crate::worker::guard_link::Link::open`] makes the call. The search
 /// misses a process that has changed both its mark and its environment.
 pub fn end_survivors(notes: &Path) {
+    process_secret::disown_copy(notes);
     if notes.join(NOTE).exists() && !kill_survivors(notes) {
         process_secret::forget(notes);
     }

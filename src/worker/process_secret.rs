@@ -62,6 +62,7 @@ pub(in crate::worker) fn obtain(
     is_never_cloned: bool,
 ) -> Option<ProcessSecret> {
     let Some(notes) = notes else { return ProcessSecret::random() };
+    disown_copy(notes);
     let origin = Origin::here(is_never_cloned);
     let inherited = origin.as_ref().ok().and_then(|origin| inherit(notes, origin));
     forget(notes);
@@ -88,6 +89,15 @@ fn inherit(notes: &Path, now: &Origin) -> Option<ProcessSecret> {
     let _was_missing = fs::remove_file(notes.join(NOTE)).is_err();
     log::info!("this host has rebooted: the jobs that it was running can restart at once");
     Some(secret)
+}
+
+/// Removes the guard's record from a copied directory. That guard belongs to the original, which
+/// may still be running commands on this host.
+pub(super) fn disown_copy(notes: &Path) {
+    let is_written = fs::metadata(notes.join(NAME)).is_ok_and(|it| it.len() > 0);
+    if is_written && read(notes).is_none() {
+        let _was_missing = fs::remove_file(notes.join(NOTE)).is_err();
+    }
 }
 
 /// Makes the next process draw a new secret.

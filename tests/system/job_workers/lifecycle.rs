@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use super::commands::{Process, cluster, result, worker_token, workers};
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, path_with_raftq, quoted, until};
-use crate::support::service::{Logged, Manager, Running};
+use crate::support::service::{Logged, Manager, Running, ends};
 
 const KINDS: [&[&str]; 2] = [&["--commands"], &["--queue", "q", "--exec", "sh"]];
 
@@ -148,9 +148,11 @@ fn second_command_worker_does_not_displace_a_live_one_but_succeeds_a_dead_one() 
     let text = format!("touch started; {}; echo done", gate.shell());
     let job = script(&cluster, KINDS[0], &["--at-most-once"], &text);
     await_file(&cluster, "started");
-    let mut second = start("second");
-    assert_eq!(second.exit_code(), Some(2));
-    second.wait_for("--name");
+    ends(0, Command::new("cp").args(["-a", "first", "copy"]).current_dir(cluster.dir()));
+    for mut rival in [start("second"), start("copy")] {
+        assert_eq!(rival.exit_code(), Some(2));
+        rival.wait_for("--name");
+    }
     gate.open();
     assert_eq!(result(&cluster, &job), "done\n");
 
