@@ -46,5 +46,7 @@ fn worker_runs_only_the_jobs_that_it_selects() {
     for (job, why) in waiting {
         let reasons = cluster.ok(&["why", "--json", &job]);
         assert!(reasons.contains("workers_kept_for_others") && reasons.contains(why), "{reasons}");
+        let overview = http::get(cluster.addr(1), "/").text();
+        assert!(overview.contains(why), "{overview}");
     }
 }

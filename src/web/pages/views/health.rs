@@ -129,6 +129,7 @@ fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Op
             reason,
             JobReason::NoWorker { .. }
                 | JobReason::NoWorkerWithTags { .. }
+                | JobReason::NotSelected { .. }
                 | JobReason::Closed { .. }
         )
     })?;
