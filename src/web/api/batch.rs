@@ -145,7 +145,10 @@ pub(super) async fn submit(
     } else {
         call.client().submit_batch(new).await?
     };
-    let jobs = results.into_iter().map(TakenShape::from).collect();
+    let jobs: Vec<TakenShape> = results.into_iter().map(TakenShape::from).collect();
+    if !jobs.iter().any(|job| job.created) {
+        checks.clear();
+    }
     let warning = jobs::first_warning(&call, checks).await;
     Ok(Json::new(&SubmitResults { jobs, warning }))
 }

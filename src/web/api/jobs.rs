@@ -261,7 +261,8 @@ async fn submit(
     call.reserve(job.memory())?;
     let check = Request::checking_needs(&job);
     let submitted = call.client().submit(job).await?;
-    let warning = first_warning(&call, check).await;
+    // An existing job may have other needs by now, or have finished.
+    let warning = first_warning(&call, check.filter(|_| submitted.created)).await;
     let Some(wait) = wait else {
         return Ok(AcceptedShape::with_warning(&submitted, None, warning));
     };

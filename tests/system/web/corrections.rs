@@ -120,3 +120,16 @@ fn a_pending_job_is_updated_through_each_interface() {
     cluster.ok(&["wait", &id]);
     assert_eq!(cluster.json(&["get", &id])["timeout_ms"], 3_600_000);
 }
+
+#[test]
+fn a_repeated_submit_does_not_warn_about_corrected_needs() {
+    let cluster = Cluster::start("repeated submit", 1, &[]);
+    let (addr, id) = (cluster.addr(1), raftq::new_id().to_string());
+    let job = json!({"id": id, "command": ["true"], "need": {"gpu": 1}});
+    assert!(call(addr, "POST", "jobs", &job).json()["warning"].is_string());
+    cluster.ok(&["update", &id, "--need", "gpu=0"]);
+    for (path, body) in [("jobs:batch", json!({"jobs": [job]})), ("jobs", job)] {
+        let answer = call(addr, "POST", path, &body).text();
+        assert!(answer.contains(&id) && !answer.contains("warning"), "{answer}");
+    }
+}
