@@ -46,6 +46,8 @@ fn a_step_from_old_inputs_needs_a_restart() {
     assert!(cluster.ok(&["show", &callback]).contains("--restart"));
     let page = get(addr, &format!("/jobs/{callback}")).text();
     assert!(page.contains(r#"value="restart""#) && !page.contains(r#"value="retry""#), "{page}");
+    let form = get(addr, &format!("/jobs/{callback}/edit")).text();
+    assert!(form.contains(r#"name="restart" required"#), "{form}");
 
     cluster.ok(&["dead", "retry", "--restart", &callback]);
     cluster.ok(&["wait", &callback]);

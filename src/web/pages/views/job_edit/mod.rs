@@ -69,7 +69,7 @@ fn content(frame: &Frame, job: &Job, title: &'static str, is_stale: bool) -> Con
                 fieldset .choices {
                     legend { "Saved steps" }
                     label {
-                        input type="checkbox" name="restart";
+                        input type="checkbox" name="restart" required[is_stale];
                         "Restart: delete the saved steps and cursors"
                         @if is_stale { " (required, because an input ran again)" }
                     }
