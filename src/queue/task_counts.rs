@@ -47,8 +47,9 @@ impl TaskCounts {
 }
 
 impl Job {
+    /// An array has the metadata of its elements, but only they count as jobs of the task.
     pub(crate) fn task(&self) -> Option<&str> {
-        self.asked()?.meta.get("task").filter(|name| !name.is_empty())
+        self.asked()?.meta.get("task").filter(|name| !name.is_empty() && !self.is_array())
     }
 
     /// Returns whether the job waits for the end of the delay after an attempt.

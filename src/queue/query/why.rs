@@ -59,7 +59,9 @@ impl Machine {
         let running = known.map_or(0, Queue::active);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
         let rate = rules.wakes_ms().map(|at| self.calendar.to_wall(at)).zip(rules.rate);
-        let (lack, full) = match self.offer_for(job) {
+        // An array runs no attempt, so it needs no worker.
+        let offer = if job.is_array() { Offer::Free } else { self.offer_for(job) };
+        let (lack, full) = match offer {
             Offer::None(reason) => (Some(reason), None),
             Offer::Full(reason) => (None, Some(reason)),
             Offer::Free => (None, None),

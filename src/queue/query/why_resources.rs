@@ -109,7 +109,7 @@ impl Machine {
         };
         let more = match others {
             0 => String::new(),
-            _ => format!(", and {others} more are also kept for other jobs"),
+            _ => format!(", and {others} more cannot run it either"),
         };
         format!("no live worker accepts the job: worker {} {why}{more}", worker.id)
     }

@@ -9,6 +9,7 @@ use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
+use crate::jobs::reason::JobReason;
 use crate::queue::tests::builders::{command_with, id, pair, verdict};
 use crate::queue::tests::rig::Rig;
 use crate::types::Level;
@@ -45,6 +46,21 @@ fn each_option_of_an_array_requires_level_9() {
         let submit = Command::SubmitJob(vec![command_with(ARRAY, options)]);
         assert_eq!(submit.level(), Level::PLACEMENT);
     }
+}
+
+#[test]
+fn an_array_needs_no_worker_and_is_not_a_job_of_its_task() {
+    let mut rig = Rig::restoring(Level::PLACEMENT);
+    let setup = Setup { array_size: Some(1), ..Setup::default() }.shared();
+    let meta = [("task", "sweep")].into_iter().collect();
+    let options = Options { hold: true, setup, meta, ..Options::default() };
+    rig.submit_all([command_with(ARRAY, options), element(0)]);
+    let lacks_worker = |job| {
+        let reasons = rig.machine.explain(job).unwrap().reasons;
+        reasons.iter().any(|it| matches!(it, JobReason::NoWorker { .. }))
+    };
+    assert_eq!([id(ARRAY), element(0).id].map(lacks_worker), [false, true]);
+    assert_eq!(rig.job(ARRAY).task(), None);
 }
 
 #[test]
