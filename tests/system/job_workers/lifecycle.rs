@@ -182,6 +182,21 @@ fn briefly_lost_command_worker_keeps_its_name_and_its_leased_job() {
 }
 
 #[test]
+fn displaced_worker_names_the_command_that_restarts_its_leased_job() {
+    let cluster = cluster("lifecycle displaced", 1);
+    let flags = ["--name", "w", "--queue", "q", "--exec", "sh"];
+    let mut first = Logged::start(&mut worker(&cluster, &flags), cluster.dir());
+    let text = "[ -e started ] || { touch started; exec sleep 600; }; echo done";
+    let job = script(&cluster, KINDS[1], &["--lease", "1h"], text);
+    await_file(&cluster, "started");
+    let _second = Running::start(&mut worker(&cluster, &flags));
+    assert_eq!(first.wait_end().code(), Some(1), "{}", first.text());
+    assert!(first.text().contains("worker forget w"), "{}", first.text());
+    assert_eq!(cluster.json(&["worker", "forget", "w"])["attempts"], 1);
+    assert_eq!(result(&cluster, &job), "done\n");
+}
+
+#[test]
 fn subcommands_inside_a_job_survive_an_outage() {
     let mut cluster = cluster("lifecycle outage", 1);
     let path = path_with_raftq();
