@@ -103,7 +103,7 @@ fn row(
             } }
             @if let Some(free) = free {
                 td data-label=[(!free.is_empty()).then_some("free")] {
-                    @for resource in &free { span .tag { (resource) } " " }
+                    @for resource in &free { span .tag .nowrap { (resource) } " " }
                 }
             }
             td data-label="queues" { @match &worker.serves {

@@ -62,7 +62,9 @@ fn content(frame: &Frame, job: &Job, title: &'static str, is_stale: bool) -> Con
             p .wide .line { (job_label(job)) }
             p .wide .dim { "The job keeps its id, its saved steps and its dependents." }
             @for (name, label, value, placeholder) in &fields {
-                label { (label) input name=(name) value=(value) placeholder=(placeholder); }
+                label .wide[*name == "need"] {
+                    (label) input name=(name) value=(value) placeholder=(placeholder);
+                }
                 input type="hidden" name={ "old-" (name) } value=(value);
             }
             @if !is_pending && job.has_checkpoints() {
