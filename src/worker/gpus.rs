@@ -79,7 +79,7 @@ fn slips(resources: &Resources, inherited: Option<&[String]>) -> Vec<String> {
 fn gpu_slip(gpus: &Resource, inherited: Option<&[String]>) -> Option<String> {
     let devices = gpus.devices();
     if devices.is_empty() {
-        let right = spelling(&indexes(gpus.amount()));
+        let right = inherited.map_or_else(|| spelling(&indexes(gpus.amount())), spelling);
         return Some(format!(
             "gpu={gpus} is only a count, so jobs get no {CUDA}: list the devices instead, as in \
              {right}"
@@ -158,6 +158,7 @@ mod tests {
         }
         let confined = ["2".to_owned(), "3".to_owned()];
         assert!(slip("gpu=0,1", Some(&confined)).contains("write gpu=2,3 "));
+        assert!(slip("gpu=2", Some(&confined)).contains("as in gpu=2,3 "));
         assert_eq!(slip("gpu=3,", Some(&confined)), "");
     }
 
