@@ -8,6 +8,7 @@ use crate::cli::jobs::{self, WaitArgs};
 use crate::cli::submit::array_args::{ArrayArgs, INDEX, rejected};
 use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, payload_template};
 use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::output_files::OutputFiles;
 use crate::cli::submit::placement::Placement;
 use crate::cli::submit::template::Template;
 use crate::cli::submit::word::has_placeholder;
@@ -128,11 +129,13 @@ pub(in crate::cli) fn run(
     times::hold_now();
     let plan = Plan::new(array, args, placement)?;
     let (mut digest, mut needs, mut bytes) = (Fold::new(b'a'), BTreeSet::new(), 0);
+    let mut files = OutputFiles::default();
     for element in plan.elements(0) {
         let element = element?;
         if let Some(fault) = element.fault() {
             return Err(rejected("invalid array", &fault));
         }
+        files.claim(&element).map_err(|why| rejected("invalid array", &why))?;
         let encoded = rmp_serde::to_vec(&element);
         digest.bytes(&encoded.map_err(|error| Failure::other(error.to_string()))?);
         bytes += element.options.as_ref().map_or(0, |options| options.memory()) as u64;

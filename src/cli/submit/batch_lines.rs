@@ -6,6 +6,7 @@ use crate::cli::submit::csv_rows::Rows;
 use crate::cli::submit::json_objects;
 use crate::cli::submit::json_objects::Objects;
 use crate::cli::submit::local_options::resolve;
+use crate::cli::submit::output_files::OutputFiles;
 use crate::cli::submit::placement::{NO_PLACEMENT, Placement};
 use crate::cli::submit::shell_lines::Commands;
 use crate::cli::support::exit::{Exit, Failure, narrate};
@@ -70,6 +71,7 @@ pub struct Items<'a, R> {
     text: TextStream<R>,
     defaults: &'a Defaults,
     jobs: Jobs<'a>,
+    files: OutputFiles,
 }
 
 /// The reader for each [`Form`]. A reader returns the next job or an error, and records its first
@@ -91,7 +93,7 @@ impl<'a, R: Read> Items<'a, R> {
             Form::Shell => Jobs::Shell(Commands::default()),
             Form::Csv(pattern) => Jobs::Csv(Box::new(Rows::new((&**pattern, placement)))),
         };
-        Self { text: TextStream::new(source), defaults, jobs }
+        Self { text: TextStream::new(source), defaults, jobs, files: OutputFiles::default() }
     }
 
     pub fn next_item(&mut self) -> Result<Option<Item>, Failure> {
@@ -103,7 +105,11 @@ impl<'a, R: Read> Items<'a, R> {
         };
         let item =
             asked.and_then(|asked| asked.map(|asked| item(line, asked, self.defaults)).transpose());
-        item.map_err(|why| self.malformed(line, &why))
+        let item = item.map_err(|why| self.malformed(line, &why))?;
+        if let Some(item) = &item {
+            self.files.claim(&item.job).map_err(|why| self.malformed(line, &why))?;
+        }
+        Ok(item)
     }
 
     /// Warns about skipped lines that might have been jobs.

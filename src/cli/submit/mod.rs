@@ -9,6 +9,7 @@ mod csv_rows;
 pub(super) mod here;
 mod json_objects;
 pub(super) mod local_options;
+mod output_files;
 mod past_start_times;
 mod payload_template;
 pub(super) mod placement;

@@ -50,6 +50,43 @@ fn streams_can_share_a_file_that_is_emptied_first() {
 }
 
 #[test]
+fn jobs_of_one_submit_cannot_share_a_file() {
+    let cluster = Cluster::start("paths collide", 1, &[]);
+    let try_submit = |input: &str, flags: &str| {
+        let words: Vec<&str> =
+            ["submit", "--tag", "absent"].into_iter().chain(flags.split(' ')).collect();
+        cluster.raftq_in(&words, input.as_bytes())
+    };
+    let crossed = concat!(
+        r#"{"command":["true"],"chdir":"/a","stdout":"./b"}"#,
+        "\n",
+        r#"{"command":["true"],"stderr":"/a/b"}"#,
+    );
+    for (input, flags) in [
+        ("", "--array 1-2 --stdout out -- true"),
+        ("", "--array 1-2 --stdout {index} --stderr err.{attempt} -- true"),
+        ("a\nb\na\n", "--each-line - --stdout {line} -- true"),
+        ("name\na\nb\n", "--csv - --unique {name} --stdout out -- true"),
+        ("true\ntrue\n", "--lines - --atomic --stdout out"),
+        (crossed, "--batch -"),
+    ] {
+        let output = try_submit(input, flags);
+        let is_explained = String::from_utf8_lossy(&output.stderr).contains("would overwrite");
+        assert!(output.status.code() == Some(2) && is_explained, "{flags}: {output:?}");
+    }
+    assert_eq!(cluster.ok(&["list", "--json"]), "");
+    for (input, flags) in [
+        ("", "--array 1-2 --stdout {index} --stderr {index} -- true"),
+        ("", "--array 1-2 --chdir /{index} --stdout out -- true"),
+        ("true\ntrue\n", "--lines - --stdout {id} --stderr /dev/null"),
+        ("name\na\na\n", "--csv - --unique {name} --stdout {name} -- true"),
+    ] {
+        let output = try_submit(input, flags);
+        assert!(output.status.success(), "{flags}: {output:?}");
+    }
+}
+
+#[test]
 fn bad_path_fails_the_job_before_it_starts() {
     let cluster = Cluster::start("paths bad", 1, &[]);
     for (flags, expected, reasons) in [
