@@ -28,7 +28,7 @@ _SECRET_VALUE = re.compile(
     re.IGNORECASE,
 )
 _TOKEN_PREFIX = re.compile(
-    r"AIza|AKIA|ASIA|eyJhbGci|gh[pos]_|github_pat_|glpat-|hf_|sk-|sk_live_|xox[bp]-"
+    r"AIza|AKIA|ASIA|eyJhbGci|gh[pos]_|github_pat_|glpat-|hf_|rq_|sk-|sk_live_|xox[bp]-"
 )
 _TOKEN_CHARS_MIN = 20
 

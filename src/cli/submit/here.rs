@@ -57,8 +57,8 @@ const SECRET_TEXTS: [&str; 11] = [
     "bearer ",
 ];
 
-/// Well-known services issue tokens that start with these, and have at least the length below.
-const TOKEN_PREFIXES: [&str; 14] = [
+/// The tokens of raftq and of well-known services start with these, and have a minimum length.
+const TOKEN_PREFIXES: [&str; 15] = [
     "AIza",
     "AKIA",
     "ASIA",
@@ -69,6 +69,7 @@ const TOKEN_PREFIXES: [&str; 14] = [
     "github_pat_",
     "glpat-",
     "hf_",
+    "rq_",
     "sk-",
     "sk_live_",
     "xoxb-",
@@ -178,6 +179,7 @@ mod tests {
             "postgres://me:x@db/app",
             "host=db Password=x",
             "ghp_0123456789abcdefghij",
+            "rq_k7qm2xpa_0123456789abcdefghij",
             "https://a/simple https://0123abcd@b/simple",
             "https://host/hook?access_token=x",
             "Authorization=Bearer%20x",
