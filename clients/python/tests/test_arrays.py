@@ -41,3 +41,27 @@ class Arrays(unittest.TestCase):
         self.assertEqual([element["attempt"] for element in elements], [1, 2])
         client.purge([elements[1]["id"]])
         self.assertIn("no failed element", str(client.retry([array])[array]))
+
+    def test_bulk_retry_reaches_the_elements(self):
+        client = self.app.client
+        flags = ("--array", "1-3", "--tag", "absent")
+        array = bytes.fromhex(self.cluster.cli("submit", *flags, "--", "true"))
+        client.cancel([array])
+        unknown = [number.to_bytes(16, "big") for number in range(1, 1025)]
+        results = client.retry(iter([*unknown, array]))
+        self.assertEqual(list(results), [*unknown, array])
+        self.assertEqual(results.pop(array), {})
+        self.assertEqual({result.name for result in results.values()}, {"NOT_FOUND"})
+        self.assertEqual(client.get(array)["members"]["open"], 3)
+
+    def test_only_a_workflow_retry_repeats_the_dependents(self):
+        cli, fixed = self.cluster.cli, self.cluster.folder / "fixed"
+        array = cli("submit", "--array", "1-2", "--", "test", "-e", str(fixed))
+        merge = cli("submit", "--after", array, "--", "true")
+        self.assertEqual(self.cluster.call("wait", merge).returncode, 8)
+        fixed.touch()
+        cli("dead", "retry", array)
+        cli("wait", array)
+        self.assertEqual(cli("status", merge), "failed")
+        cli("workflow", "retry", array)
+        cli("wait", merge)

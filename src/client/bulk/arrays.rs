@@ -126,14 +126,15 @@ impl Client {
     }
 
     /// Retries jobs. The cluster refuses to retry an array without its elements, so other jobs need
-    /// no extra request.
+    /// no extra request. A bulk operation has no such check, so its jobs are read first.
     pub(in crate::client) async fn retry_finding_elements(
         &self,
         action: Action,
         ids: &[JobId],
     ) -> Result<Results, Error> {
-        let results = self.change_jobs(action, ids).await?;
-        if !matches!(results.first(), Some(Err(it)) if it.message.starts_with(NEEDS_ELEMENTS)) {
+        if let Some(results) = self.change_unless_bulk(action, ids).await?
+            && !matches!(results.first(), Some(Err(it)) if it.message.starts_with(NEEDS_ELEMENTS))
+        {
             return Ok(results);
         }
         let elements = self.elements_to_retry(&self.arrays_among(ids).await?, false).await?;

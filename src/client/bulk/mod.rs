@@ -41,18 +41,8 @@ impl Client {
         action: Action,
         ids: &[JobId],
     ) -> Result<Results, Error> {
-        if ids.is_empty() {
-            return Ok(Vec::new());
-        }
-        if ids.len() <= WAIT_JOBS_MAX {
-            match self.change_in_one_entry(action, ids).await {
-                // The searches for cycles are too much work for one entry.
-                Err(error)
-                    if action.is_ordered_retry() && has_code(&error, Code::InvalidArgument) => {}
-                // A bulk operation rejects only the jobs that the token may not change.
-                Err(error) if ids.len() > 1 && has_code(&error, Code::PermissionDenied) => {}
-                result => return result,
-            }
+        if let Some(results) = self.change_unless_bulk(action, ids).await? {
+            return Ok(results);
         }
         let Ok(count) = u32::try_from(ids.len()) else {
             return Err(Error::Invalid(format!("too many ids: the limit is {}", u32::MAX)));
@@ -94,6 +84,29 @@ impl Client {
             if state.done {
                 return Ok(results);
             }
+        }
+    }
+
+    /// Applies an action in one request. Returns `None` if it needs a bulk operation instead.
+    async fn change_unless_bulk(
+        &self,
+        action: Action,
+        ids: &[JobId],
+    ) -> Result<Option<Results>, Error> {
+        if ids.is_empty() {
+            return Ok(Some(Vec::new()));
+        }
+        if ids.len() > WAIT_JOBS_MAX {
+            return Ok(None);
+        }
+        match self.change_in_one_entry(action, ids).await {
+            // The searches for cycles are too much work for one entry.
+            Err(error) if action.is_ordered_retry() && has_code(&error, Code::InvalidArgument) => {
+                Ok(None)
+            }
+            // A bulk operation rejects only the jobs that the token may not change.
+            Err(error) if ids.len() > 1 && has_code(&error, Code::PermissionDenied) => Ok(None),
+            result => result.map(Some),
         }
     }
 

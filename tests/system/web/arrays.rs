@@ -14,7 +14,7 @@ fn cancel_and_retry_reach_the_elements_through_each_interface() {
     let id = submit(&cluster, &["--array", "1-3", "--tag", "absent"], "true");
     let builder = raftq::Client::builder().seeds([addr]);
     let library = raftq::blocking::Client::from(builder.build().unwrap());
-    let ids = [id.parse().unwrap()];
+    let ids: [raftq::JobId; 1] = [id.parse().unwrap()];
     let over_http = |verb: &str| {
         let answer = call(addr, "POST", &format!("jobs:{verb}"), &json!({"ids": [id]})).json();
         answer["jobs"][0]["error"].is_null()
@@ -24,7 +24,16 @@ fn cancel_and_retry_reach_the_elements_through_each_interface() {
         "cancel" => library.cancel(&ids).unwrap()[0].is_ok(),
         _ => library.retry(&ids).unwrap()[0].is_ok(),
     };
-    let interfaces: [&dyn Fn(&str) -> bool; 3] = [&over_http, &on_a_page, &in_rust];
+    // This many ids need a bulk operation.
+    let mut many = ids.to_vec();
+    for number in 1..=1024_u32 {
+        many.push(format!("{number:032x}").parse().unwrap());
+    }
+    let in_bulk = |verb: &str| match verb {
+        "cancel" => library.cancel(&many).unwrap()[0].is_ok(),
+        _ => library.retry(&many).unwrap()[0].is_ok(),
+    };
+    let interfaces: [&dyn Fn(&str) -> bool; 4] = [&over_http, &on_a_page, &in_rust, &in_bulk];
     for (number, act) in interfaces.into_iter().enumerate() {
         for (verb, status, state) in
             [("cancel", "cancelled", "cancelled"), ("retry", "pending", "open")]

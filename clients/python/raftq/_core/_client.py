@@ -451,10 +451,13 @@ class Client:
         they lose their checkpoints, which needs level 8. The id of an array stands for its failed elements.
         """
         kind, more = RESTART_JOBS if restart else RETRY_JOBS, {"ignore_after": True} if ignore_after else None
-        results = self._in_parts(kind, ids, more)
-        if not any(_is_refusal(result, _NEEDS_ELEMENTS) for result in results.values()):
+        order = list(dict.fromkeys(ids))
+        # A bulk operation does not refuse an array without its elements, so its jobs are read first.
+        results = self._unless_bulk(kind, order, more)
+        if results is not None and not any(_is_refusal(result, _NEEDS_ELEMENTS) for result in results.values()):
             return results
-        targets = {job_id: self._to_retry(job_id, job) for job_id, job in self.wait(results, 0).items()}
+        results = {}
+        targets = {job_id: self._to_retry(job_id, job) for job_id, job in self.wait(order, 0).items()}
         retried = self._in_parts(kind, [each for jobs in targets.values() for each in jobs], more)
         for job_id, jobs in targets.items():
             outcomes = [retried[each] for each in jobs] or [
@@ -571,9 +574,8 @@ class Client:
         """The state of the cluster as its leader, or with `local` some node, sees it."""
         return self.call(GET_CLUSTER_STATUS, {"local": local})
 
-    def _in_parts(self, kind: int, ids: Iterable[bytes], more: Optional[Map] = None) -> Dict[bytes, Result]:
-        """A request about any number of jobs, in as many frames as it takes."""
-        order, results = list(dict.fromkeys(ids)), {}
+    def _unless_bulk(self, kind: int, order: List[bytes], more: Optional[Map]) -> Optional[Dict[bytes, Result]]:
+        """Sends one request about these jobs. Returns None if they need a bulk operation instead."""
         if len(order) <= WAIT_JOBS_MAX:
             try:
                 return self._each(kind, {"ids": order, **(more or {})}) if order else {}
@@ -584,6 +586,15 @@ class Client:
                 is_too_much_work = error.code == INVALID_ARGUMENT and kind in (RETRY_JOBS, RESTART_JOBS) and not more
                 if not is_partly_denied and not is_too_much_work:
                     raise
+        return None
+
+    def _in_parts(self, kind: int, ids: Iterable[bytes], more: Optional[Map] = None) -> Dict[bytes, Result]:
+        """A request about any number of jobs, in as many frames as it takes."""
+        order = list(dict.fromkeys(ids))
+        results = self._unless_bulk(kind, order, more)
+        if results is not None:
+            return results
+        results = {}
         operation = self._stage(_BULK_ACTIONS[kind] + ("_ignoring_after" if more else ""), order)
         if operation:
             return self._run_staged(operation, order, {"status": "cancelled"} if kind == CANCEL_JOBS else {})
