@@ -162,7 +162,9 @@ pub(in crate::cli) fn run(
     if !args.wait {
         submit::print_id(&submitted, session, out)?;
     }
-    workers::warn_unserved(&needs, Deadline::after(session.limit()), session);
+    if submitted.created {
+        workers::warn_unserved(&needs, Deadline::after(session.limit()), session);
+    }
     if !args.wait {
         return Ok(Exit::Ok);
     }

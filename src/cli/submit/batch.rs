@@ -299,7 +299,7 @@ impl<'a> Sender<'a> {
         if is_waited {
             self.waited.push(Waited { line: item.line, id });
         }
-        if self.needs.len() < NEEDS_SHOWN_MAX {
+        if submitted.created && self.needs.len() < NEEDS_SHOWN_MAX {
             self.needs.extend(Need::of(&item.job));
         }
     }

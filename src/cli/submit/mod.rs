@@ -268,7 +268,10 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
             if is_past { "is not delayed: its start time is in the past:" } else { "waits until" };
         narrate(&format!("raftq: job {id} {says} {at}"));
     }
-    workers::warn_unserved(&needs, deadline, session);
+    // An existing job may have finished, or have other needs by now.
+    if submitted.created {
+        workers::warn_unserved(&needs, deadline, session);
+    }
     if !args.wait {
         return Ok(Exit::Ok);
     }

@@ -180,6 +180,25 @@ fn a_line_stays_text_in_every_encoding() {
 }
 
 #[test]
+fn repeated_submit_does_not_warn_about_workers() {
+    let cluster = Cluster::start("array repeat", 1, &[]);
+    let line = r#"{"id":"00000000000000000000000000000001","command":["true"]}"#;
+    for (flags, input) in [
+        (format!("--id {ID} --array 1-2 -- true"), ""),
+        (format!("--id {} -- true", ID.replace('0', "1")), ""),
+        ("--batch -".to_owned(), line),
+    ] {
+        let command = format!("submit --tag absent {flags}");
+        let words: Vec<&str> = command.split(' ').collect();
+        // The first submit may omit its warning, if the list of workers is late.
+        assert!(cluster.raftq_in(&words, input.as_bytes()).status.success(), "{flags}");
+        let repeated = cluster.raftq_in(&words, input.as_bytes());
+        let has_warned = String::from_utf8_lossy(&repeated.stderr).contains("absent");
+        assert!(repeated.status.success() && !has_warned, "{repeated:?}");
+    }
+}
+
+#[test]
 fn invalid_array_submits_nothing() {
     let cluster = Cluster::start("array invalid", 1, &[]);
     for (line, reason) in [
