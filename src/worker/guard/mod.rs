@@ -23,6 +23,7 @@ mod stream_order;
 mod thread_pool;
 mod wakeups;
 
+use std::collections::VecDeque;
 use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Read};
@@ -83,6 +84,10 @@ const END_STEP: Duration = Duration::from_millis(5);
 /// Timeout for writing the last events.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Maximum number of kill orders between two reads. Each walks a process tree, and a guard that is
+/// late with a ping is killed together with the commands that are cleaning up.
+const KILLS_PER_TURN_MAX: usize = 16;
+
 const READ_BYTES: usize = 64 << 10;
 
 /// Runs the guard on stdin and stdout until its node exits. Returns the exit code: 0 at end of file
@@ -124,6 +129,7 @@ fn guard(mut surroundings: Surroundings) -> io::Result<()> {
         lease_end: Moment(0),
         tick_at: None,
         frames: Frames::default(),
+        kills: VecDeque::new(),
         launcher,
     };
     let outcome = guard.serve(orders);
@@ -167,6 +173,8 @@ struct Guard {
     /// `None` while the guard has no commands, children or buffered output.
     tick_at: Option<Moment>,
     frames: Frames,
+    /// The kill orders that wait for their turn, each with its grace period.
+    kills: VecDeque<(Fence, Duration)>,
     launcher: Arc<Launcher>,
     accounting: Arc<Accounting>,
 }
@@ -177,7 +185,9 @@ impl Guard {
         let mut chunk = vec![0; READ_BYTES];
         loop {
             self.report_signals();
-            let wake_at = self.handle_timers(Moment::now());
+            self.execute_kills();
+            let timers_at = self.handle_timers(Moment::now());
+            let wake_at = if self.kills.is_empty() { timers_at } else { Some(Moment::now()) };
             let [has_orders, has_rung] =
                 await_readable([orders.as_fd(), self.wakeup_receiver.as_fd()], wake_at)?;
             if has_rung {
@@ -212,9 +222,7 @@ impl Guard {
                 };
                 match order {
                     Order::Start(start) => self.start(start)?,
-                    Order::Kill { fence, grace } => {
-                        self.table.lock().take(fence, Moment::now().after(grace));
-                    }
+                    Order::Kill { fence, grace } => self.kills.push_back((fence, grace)),
                     Order::KillAll => {
                         self.table.take_unleased(KillReason::Ordered);
                     }
@@ -223,6 +231,13 @@ impl Guard {
                     Order::Stop => return Ok(()),
                 }
             }
+        }
+    }
+
+    fn execute_kills(&mut self) {
+        let count = self.kills.len().min(KILLS_PER_TURN_MAX);
+        for (fence, grace) in self.kills.drain(..count) {
+            self.table.lock().take(fence, Moment::now().after(grace));
         }
     }
 

@@ -255,6 +255,23 @@ fn order_to_kill_gives_a_command_time_to_tidy_up() {
 }
 
 #[test]
+fn backlog_of_kill_orders_is_executed_without_further_orders() {
+    let mut guard = Guard::new("backlog");
+    guard.lease(LONG);
+    guard.shell(1, "trap 'exit 7' TERM; echo $$ > pid; while :; do sleep 0.05; done");
+    guard.pid_in("pid");
+    let mut orders = Vec::new();
+    // The only running command comes last.
+    for fence in (1..=2000).rev().map(Fence) {
+        write_frame(&mut orders, &Order::Kill { fence, grace: LONG }).unwrap();
+    }
+    guard.orders.as_mut().unwrap().write_all(&orders).unwrap();
+    let (verdict, taken) = guard.ended(1);
+    assert!(taken);
+    assert_eq!(verdict.exit_code, Some(7));
+}
+
+#[test]
 fn command_ignoring_sigterm_is_killed_after_grace() {
     let mut guard = Guard::new("deaf");
     guard.lease(LONG);
