@@ -102,8 +102,13 @@ class Debian(Case):
         for name in ["raftq", "raftq-commands", "raftq-worker"]:
             service = self.unit(name)["Service"]
             self.assertGreaterEqual(int(service["WatchdogSec"]), 30)
-            self.assertEqual((service["Type"], service["ExecReload"]), ("notify", "/bin/kill -HUP $MAINPID"))
+            self.assertEqual(service["Type"], "notify")
             self.assertIn("pids", service["Delegate"].split())
+
+    def test_p5_a_reload_sends_no_signal_to_a_worker_of_an_earlier_release(self) -> None:
+        self.assertEqual(self.unit("raftq")["Service"]["ExecReload"], "/bin/kill -HUP $MAINPID")
+        for name in ["raftq-commands", "raftq-worker"]:
+            self.assertEqual(self.unit(name)["Service"]["ExecReload"], "/bin/true")
 
     def test_p4_no_restarts_for_ever(self) -> None:
         unit = self.unit("raftq")
