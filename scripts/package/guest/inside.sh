@@ -2,7 +2,7 @@
 # What run.sh runs inside its guest: the groups in /trial/groups, each on a new cluster.
 # shellcheck disable=SC2016 # Commands expand their own variables.
 set -Eeuo pipefail
-[ -e /trial/groups ] || { echo "this deletes /var/lib/raftq, and is for the guest only" >&2; exit 2; }
+[ -e /trial/groups ] || { echo "for the guest only: it deletes /var/lib/raftq" >&2; exit 2; }
 cd /trial
 SERVICES=(raftq-commands raftq-worker raftq)
 
@@ -14,7 +14,12 @@ job_is() { [ "$(job "$1" "$2")" = true ]; }
 finish() { eventually job_is "$1" '.finished_ms != null'; }
 output() { raftq --timeout 60s submit --wait "$@" 2>/dev/null; }
 is_healthy() { [ "$(docker inspect --format '{{.State.Health.Status}}' "$1")" = healthy ]; }
-logged() { journalctl --no-pager -o cat "$@"; }
+pids() { systemctl show --value --property MainPID "${SERVICES[@]}" | xargs; }
+# logged SERVICE OPTION...: prints the log of the service's current process.
+logged() {
+    journalctl --sync
+    journalctl -o cat "_SYSTEMD_INVOCATION_ID=$(unit "$1" InvocationID)" "${@:2}"
+}
 eventually() {
     local end=$((SECONDS + 90))
     until "$@"; do
@@ -58,6 +63,14 @@ start_worker() {
     systemctl start raftq-commands
 }
 
+# Starts raftq-worker, which returns the payloads of the queue `echo`.
+start_payload_worker() {
+    raftq token add echo --role worker --queue echo 2>/dev/null |
+        install -o raftq-worker -m 600 /dev/stdin /etc/raftq/worker.token
+    printf '%s\n' 'queue = ["echo"]' 'exec = ["cat"]' >>/etc/raftq/worker.toml
+    systemctl start raftq-worker
+}
+
 # hold NAME OPTION...: starts a command that runs until `release NAME`, and prints its id.
 hold() {
     raftq submit --at-most-once --lease 5m "${@:2}" -- \
@@ -72,6 +85,18 @@ release() {
     same "$(job "$2" .status)" completed
 }
 
+# hang_once NAME OPTION...: starts a command whose first attempt hangs, and prints its id.
+hang_once() {
+    raftq submit --lease 1h "${@:2}" -- \
+        sh -c '[ $RAFTQ_ATTEMPT = 2 ] || { touch $0; sleep 3000; }' "/dev/shm/$1"
+    eventually test -e "/dev/shm/$1" >&2
+}
+
+has_restarted() {
+    finish "$1"
+    same "$(job "$1" '[.status, .timeline[].cause // empty] | join(" ")')" "completed worker_lost"
+}
+
 group_upgrade() {
     stop_all
     dpkg --purge raftq >/dev/null 2>&1
@@ -79,18 +104,25 @@ group_upgrade() {
     sed -i 's/^slots = .*/slots = 3/' /etc/raftq/*.toml
     start_node
     start_worker
+    start_payload_worker
     held=$(hold worker --tag separate)
+    before=$(pids)
     sha256sum /etc/raftq/* >configs
+    # apt would spend most of its time reading these.
+    rm -rf /var/lib/apt/lists/* /var/cache/apt/*.bin
     DEBIAN_FRONTEND=noninteractive apt-get install -qqy ./new.deb </dev/null >/dev/null
     same "$(dpkg-query --show --showformat '${Status}' raftq)" "install ok installed"
     sha256sum /etc/raftq/* | diff configs -
     same "$(stat -c '%U:%G %a' /etc/raftq/raftq.toml)" "root:raftq 640"
-    # The old worker cannot feed the watchdog of the new unit, and must outlive one interval.
+    # The old workers neither handle SIGHUP nor feed a watchdog, and must survive the new units.
+    systemctl reload "${SERVICES[@]}"
     sleep 35
+    same "$(pids)" "$before"
     release worker "$held"
-    systemctl restart raftq raftq-commands
+    systemctl restart "${SERVICES[@]}"
     cmp "/proc/$(unit raftq-commands MainPID)/exe" /usr/bin/raftq
     same "$(output --tag separate -- id -un)" raftq-commands
+    same "$(output --queue echo --payload hello)" hello
     same "$(raftq workers --json | jq -sc 'map(.slots) | unique')" "[3]"
     same "$(job "$held" .status)" completed
 }
@@ -101,14 +133,30 @@ group_signals() {
     on_node=$(hold node)
     start_worker
     on_worker=$(hold worker --tag separate)
-    pids="$(unit raftq MainPID) $(unit raftq-commands MainPID)"
-    systemctl reload raftq raftq-commands
-    systemctl kill --kill-whom main --signal HUP raftq raftq-commands
+    start_payload_worker
+    before=$(pids)
+    systemctl reload "${SERVICES[@]}"
+    systemctl kill --kill-whom main --signal HUP "${SERVICES[@]}"
     # Longer than the watchdog's interval.
     sleep 35
     release node "$on_node"
     release worker "$on_worker"
-    same "$(unit raftq MainPID) $(unit raftq-commands MainPID)" "$pids"
+    same "$(output --queue echo --payload hello)" hello
+    same "$(pids)" "$before"
+}
+
+# systemd cannot start a process in a cgroup that its predecessor has left divided.
+group_crash() {
+    install_new
+    start_node
+    on_node=$(hang_once node)
+    start_worker
+    on_worker=$(hang_once worker --tag separate)
+    systemctl kill --kill-whom main --signal KILL raftq raftq-commands
+    has_restarted "$on_node"
+    has_restarted "$on_worker"
+    same "$(unit raftq NRestarts) $(unit raftq-commands NRestarts)" "1 1"
+    contains "$(output --tag separate -- cat /proc/self/cgroup)" .service/commands/job-
 }
 
 # The grace of 30 s and the cleanup together exceed TimeoutStopSec.
@@ -124,22 +172,31 @@ group_cleanup() {
     test -e /dev/shm/long.saved
 }
 
+# Only the node is told that its host is never cloned.
 group_power() {
     if [ ! -e powered ]; then
         install_new 'never-cloned = true'
-        start_node
-        id=$(raftq submit --lease 1h -- sh -c '[ -e /trial/powered ] || { touch $0; sleep 3000; }' \
-            /dev/shm/up)
-        eventually test -e /dev/shm/up
-        echo "$id" >powered
         sync
+        start_node
+        on_node=$(hang_once node)
+        start_worker
+        on_worker=$(hang_once worker --tag separate)
+        echo "$on_node $on_worker" >powered
+        # Naming the files leaves it to raftq to sync its own.
+        sync powered /etc/raftq/*
+        seq 50 | sed 's/.*/{"queue":"kept","payload":"&"}/' | raftq submit --batch - &>/dev/null
         echo "cut the power"
         sleep infinity
     fi
+    read -r on_node on_worker <powered
     start_node
-    finish "$(<powered)"
-    same "$(job "$(<powered)" '[.status, .timeline[].cause // empty] | join(" ")')" \
-        "completed worker_lost"
+    same "$(raftq list --queue kept --json | jq -s length)" 50
+    has_restarted "$on_node"
+    systemctl start raftq-commands
+    same "$(output --tag separate -- id -un)" raftq-commands
+    same "$(job "$on_worker" '[.status, .attempt] | join(" ")')" "running 1"
+    raftq worker forget "$HOSTNAME" >/dev/null
+    has_restarted "$on_worker"
 }
 
 group_run_as() {
@@ -171,7 +228,7 @@ group_memory() {
     install_new 'resource = ["mem=auto"]'
     drop_in raftq MemoryMax=512M
     start_node
-    contains "$(logged -u raftq)" "memory limits are enforced by cgroups"
+    contains "$(logged raftq)" "memory limits are enforced by cgroups"
     over_the_limit_fails_alone
     same "$(raftq workers --json | jq .resources.mem)" $((384 << 20))
     id=$(raftq submit --need mem=30MiB -- dd if=/dev/zero of=/dev/shm/file bs=1M count=45)
@@ -224,17 +281,20 @@ group_tasks() {
             open my $file, ">", $ARGV[0]; sleep 300' "/dev/shm/$1"
         eventually test -e "/dev/shm/$1" >&2
     }
+    commands=/sys/fs/cgroup/system.slice/raftq.service/commands
     first=$(leak first)
+    same "$(cat $commands/job-*/pids.current)" "$(cat $commands/job-*/pids.max)"
     same "$(output -- sh -c 'echo forked | cat')" forked
     second=$(leak second)
+    same "$(<$commands/pids.current)" "$(<$commands/pids.max)"
     raftq health
     systemctl reload raftq
     raftq cancel "$first" "$second" >/dev/null
-    eventually grep -qx 0 /sys/fs/cgroup/system.slice/raftq.service/commands/pids.current
+    eventually grep -qx 0 $commands/pids.current
     id=$(raftq submit -- sh -c 'while :; do sleep 1 & done')
     finish "$id"
     contains "$(job "$id" .error)" "it was denied a process or thread"
-    contains "$(logged -u raftq -p warning)" "it was denied a process or thread"
+    contains "$(logged raftq -p warning)" "it was denied a process or thread"
 }
 
 # The recipe of docs/install.md. The base images are stand-ins, whose cargo copies the program.
@@ -242,7 +302,9 @@ group_compose() {
     install_new
     systemctl start docker
     arg() { sed -n "s/^ARG $1=//p" source/scripts/package/Containerfile; }
-    docker import /base.tar "$(arg BASE)" >/dev/null
+    # Docker is slow under emulation, and these are more than half of the bytes.
+    tar --delete ./var/lib/apt/lists ./usr/share </base.tar |
+        docker import - "$(arg BASE)" >/dev/null
     mkdir -p builder
     cp /usr/bin/raftq builder
     printf '#!/bin/sh\ninstall -D /raftq target/dist/raftq\n' | install /dev/stdin builder/cargo
@@ -263,7 +325,7 @@ group_compose() {
 }
 
 if [ $# = 1 ]; then
-    trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
+    trap 'echo "line $LINENO failed, from ${BASH_LINENO[*]}: $BASH_COMMAND" >&2' ERR
     "group_$1"
     exit
 fi
@@ -272,6 +334,11 @@ fi
 while read -r group <groups; do
     echo "== $group (after $SECONDS s)"
     sync
-    if "$0" "$group"; then echo "passed: $group"; else logged -n 30 -u 'raftq*' -u docker; fi
+    if "$0" "$group"; then
+        echo "passed: $group"
+    else
+        journalctl --no-pager -o cat -n 30
+        echo "failed: $group"
+    fi
     sed -i 1d groups
 done

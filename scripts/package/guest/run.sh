@@ -63,8 +63,8 @@ boot() {
     # With -icount, the guest's clock follows its instructions, so a busy host expires no lease.
     qemu-system-x86_64 -accel tcg -icount shift=0 -smp 1 -m 1024 -no-reboot \
         -display none -vga none -nic none -cpu qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt \
-        -drive "file=$work/disk,format=raw,if=none,id=disk" -device nvme,drive=disk,serial=1 \
-        -kernel "$image/kernel" \
+        -drive "file=$work/disk,format=raw,cache=unsafe,if=none,id=disk" \
+        -device nvme,drive=disk,serial=1 -kernel "$image/kernel" \
         -append "$flags norandmaps nokaslr cryptomgr.notests systemd.unit=trial.service" \
         -serial "file:$work/console.log" -serial "file:$work/boot.log" &
     guest=$!
