@@ -1,4 +1,4 @@
-# One node for development on macOS or Windows. This file has not been tested with Docker Compose.
+# One node for development on macOS or Windows. This file has been tested only on Linux.
 # docs/install.md describes its use.
 name: raftq
 services:
