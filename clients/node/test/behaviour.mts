@@ -476,6 +476,17 @@ export const CASES: Record<string, Case> = {
     };
   },
 
+  'a queue lists jobs with chosen ids by their submits': (app, queue) => {
+    const task = app.task('chosen', { queue }, (n: number) => n);
+    return async () => {
+      const ids = ['77', 'ee', '11', '99'].map((byte) => `${byte.repeat(12)}c405e21d`);
+      for (const id of ids) await task.submit(0, { id, delay: '1d' });
+      const found: string[] = [];
+      for await (const job of app.queue(queue).jobs()) found.push(job.id);
+      assert.deepEqual(found, ids.reverse());
+    };
+  },
+
   'a job is found by its unique key': (app, queue) => {
     const [mail, bill] = ['mail', 'bill'].map((name) => app.task(name, { queue }, () => name));
     assert.ok(mail && bill);

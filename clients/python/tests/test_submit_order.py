@@ -70,6 +70,14 @@ class Order(unittest.TestCase):
             self.assertEqual([n for n in self.accepted if n % 5 == key], [*range(key, 1000, 5)])
         self.assertLess(self.requests, 200)
 
+    def test_newest_follows_the_submits_and_not_the_ids(self):
+        client, queue = self.app.client, self.task.queue
+        ids = [bytes([byte]) * 16 for byte in (0x77, 0xEE, 0x11, 0x99)]
+        for job_id in ids:
+            client.submit(payload=b'{"number": 0}', queue=queue, job_id=job_id)
+        self.assertEqual([job["id"] for job in client.list(queue=queue, newest=True)], ids[::-1])
+        self.assertEqual([job["id"] for job in client.list(queue=queue)], sorted(ids))
+
     def test_workflows_and_given_ids_keep_their_places(self):
         task = self.task.options(group="a")
         calls = []

@@ -209,6 +209,10 @@ class Container(Case):
         for key in ["securityContext", "automountServiceAccountToken"]:
             self.assertEqual(WORKER_POD[key], POD[key])
 
+    def test_workers_declare_the_memory_of_their_container(self) -> None:
+        self.assertEqual(tomllib.loads(SETTINGS["worker.toml"])["resource"], ["mem=auto"])
+        self.assertIn("memory", WORKER_POD["containers"][0]["resources"]["limits"])
+
     def test_commands_run_on_a_worker_and_its_death_stops_no_submit(self) -> None:
         voter = free_address()
         _, env = self.start_pod(1, voter, voter)
