@@ -43,7 +43,10 @@ impl DetailedExplanation {
             }
             JobReason::Retry { attempt, until_ms, exit_code, error } => {
                 let before = attempt.saturating_sub(1);
+                // The name also matches the released form of that reason.
+                let will_fail = self.reasons.iter().any(|it| it.name() == "stale_inputs");
                 let when = match until_ms {
+                    Some(at) if will_fail => format!("is due in {}", left(at)),
                     Some(at) => format!("starts in {}", left(at)),
                     None => "is pending".into(),
                 };

@@ -155,6 +155,8 @@ reasons! {
     worded {
         /// The job is in a cycle of pending jobs, or waits for one.
         Deadlock = "deadlock", blocks: true { jobs: Vec<JobId>, more: u64 }
+        /// The job's checkpoints are based on stale inputs, so it fails when it is assigned.
+        StaleInputs = "stale_inputs", blocks: false {}
         /// A cancelled or expired attempt may still be running.
         AttemptStopping = "attempt_stopping", blocks: true {
             job: JobId, worker: WorkerId, timeout_ms: u64

@@ -74,6 +74,7 @@ impl Machine {
             group_limit: group_limit.is_some(),
         };
         let found = [
+            self.needs_restart(job).then(|| stale_inputs(job.id)),
             self.deadlock(job),
             time(job, self.calendar.held_until(job)),
             self.prerequisites(job),
@@ -196,6 +197,15 @@ enum Offer {
     /// The eligible workers have no room for the job.
     Full(JobReason),
     Free,
+}
+
+fn stale_inputs(id: JobId) -> JobReason {
+    let text = format!(
+        "It will fail instead of starting: an input ran again, so its saved steps and cursors are \
+         stale. To run it from the beginning, cancel it, and then run `raftq dead retry \
+         --cancelled --restart {id}`."
+    );
+    JobReason::StaleInputs { text }
 }
 
 fn bulk_operation() -> JobReason {

@@ -8,9 +8,10 @@ use crate::jobs::command::{Command, Outcome, RetryOutcome};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::Status;
 use crate::jobs::options::Options;
+use crate::jobs::reason::JobReason;
 use crate::queue::tests::builders::{command, command_with, id};
 use crate::queue::tests::rig::Rig;
-use crate::types::Level;
+use crate::types::{Level, Millis};
 
 const READER: u64 = 1;
 const INPUT: u64 = 2;
@@ -123,6 +124,26 @@ fn a_pending_job_fails_instead_of_starting() {
         assert!(!rig.try_assign(READER));
         assert!(rig.error(READER).contains(&format!("--restart {}", id(READER))));
         assert_only_a_restart_helps(rig);
+    }
+}
+
+#[test]
+fn why_says_that_a_pending_job_will_fail() {
+    let is_stale = |reason: &JobReason| matches!(reason, JobReason::StaleInputs { .. });
+    let until_ms = Some(Millis(u64::MAX));
+    let backoff = JobReason::Retry { attempt: 2, until_ms, exit_code: None, error: String::new() };
+    for rig in &mut with_step(Level::PLACEMENT, 1) {
+        rig.finish(READER, false);
+        let why = rig.machine.explain(id(READER)).unwrap();
+        assert!(!why.reasons.iter().any(is_stale), "{why:?}");
+        assert!(why.sentence(&backoff).contains("attempt 2 starts in"));
+
+        repair_input(rig);
+        let why = rig.machine.explain(id(READER)).unwrap();
+        let first = why.reasons.first().unwrap();
+        assert!(is_stale(first), "{why:?}");
+        assert!(why.sentence(first).contains(&format!("--restart {}", id(READER))));
+        assert!(why.sentence(&backoff).contains("attempt 2 is due in"));
     }
 }
 
