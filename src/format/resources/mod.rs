@@ -210,7 +210,9 @@ mod tests {
             assert_eq!(gpus(value), Ok(format!("gpu={expected}")));
         }
         assert!(gpus("0-63").is_ok() && gpus("2-1").is_err());
-        assert!(gpus("0-4000000000").unwrap_err().contains("expected 1 to 64"));
+        for range in ["0-64", "0-99", "0-4000000000"] {
+            assert_eq!(gpus(range).unwrap_err(), "gpu has too many devices: expected 1 to 64");
+        }
     }
 
     #[test]

@@ -92,7 +92,9 @@ impl Resource {
                 Some(format!("{MEMORY} is a quantity: write for example {MEMORY}=64GiB"))
             }
             Self::Devices(devices) if !(1..=DEVICES_MAX).contains(&devices.len()) => {
-                Some(format!("{name} has {} devices: expected 1 to {DEVICES_MAX}", devices.len()))
+                // A long range is expanded only in part, so the length may not be the user's.
+                let count = if devices.is_empty() { "no" } else { "too many" };
+                Some(format!("{name} has {count} devices: expected 1 to {DEVICES_MAX}"))
             }
             Self::Devices(devices) => devices.iter().find(|it| !is_valid(it)).map(|device| {
                 format!(
@@ -355,7 +357,7 @@ mod tests {
         assert_eq!(fault("gpu", &"0,".repeat(DEVICES_MAX)), "");
         assert_eq!(fault("mem", "1MiB"), "");
         for (name, text, expected) in [
-            ("gpu", "0,".repeat(DEVICES_MAX + 1).as_str(), "65 devices"),
+            ("gpu", "0,".repeat(DEVICES_MAX + 1).as_str(), "too many devices: expected 1 to 64"),
             ("gpu", "0", "with a comma"),
             ("gpu", "0,,1", "invalid device"),
             ("gpu", "a b,", "invalid device"),
