@@ -157,7 +157,8 @@ impl Account<'_> {
         }
         if let Some(limit) = self.cgroup.as_ref().and_then(Cgroup::reached_task_limit) {
             let note = format!("it was denied a process or thread, with a limit of {limit}");
-            log::warn!("job {} has failed: {note}", self.start.job);
+            // The job need not fail: it may have been cancelled or requeued.
+            log::warn!("the command of job {} has exited: {note}", self.start.job);
             verdict.error = verdict.error.map(|error| format!("{error}; {note}"));
         }
         verdict
