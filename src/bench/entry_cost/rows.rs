@@ -93,7 +93,7 @@ pub(crate) const ROWS: [Row; 42] = [
     ("ChangeGroupRules", "set a limit that blocks all groups", blocked_groups, 2_300),
     ("ReportAttempts", "each report holds another group", held_groups, 3_300),
     ("RunNow", "delayed jobs of different groups", hurried, 31_000),
-    ("UpdateJobs", "ready jobs of different groups", updated, 15_000),
+    ("UpdateJobs", "ready jobs of different groups", updated, 1_800),
     ("WriteCheckpoints", "one step of a job in a flooded group", saved_step, 50),
 ];
 
