@@ -70,6 +70,15 @@ const VALUE_BYTES: usize = 64;
 const FREE_BODY_BYTES: usize = 16 << 10;
 const FREE_PARSED_BYTES: usize = 64 << 10;
 
+/// Returns how much of the budget may be in use with a request for `path`. Workers get more than
+/// other callers, because their requests keep leases and drain the queue. The rest is for frames,
+/// which include the requests that are forwarded to this node, and must fit the largest one.
+fn share_of(budget: &Budget, path: &str) -> usize {
+    let (whole, eighth) = (budget.bytes_max(), budget.bytes_max() / 8);
+    let for_workers = whole.saturating_sub(eighth.max(crate::wire::frame::BODY_BYTES_MAX));
+    if path.starts_with("/api/v1/workers/") { for_workers.max(6 * eighth) } else { 6 * eighth }
+}
+
 /// Reserves the memory of a parsed form. One that exceeds half of the share is served without
 /// another of its kind.
 fn hold_parsed(budget: &Budget, share: usize, bytes: usize) -> Result<Hold, Refusal> {
@@ -125,12 +134,8 @@ impl Call {
         replica_queries::reply(&self.ctx, rights::signed(&self.pass, request), wait).await
     }
 
-    /// Returns how much of the budget may be in use with this request. Workers get more than other
-    /// callers, because their requests keep leases and drain the queue. The rest is for frames,
-    /// which include the requests that are forwarded to this node.
     fn budget_share(&self) -> usize {
-        let eighths = if self.path.starts_with("/v1/workers/") { 7 } else { 6 };
-        self.ctx.bytes_partial.bytes_max() / 8 * eighths
+        share_of(&self.ctx.bytes_partial, &self.path)
     }
 
     /// Reads the body. The frame timeout and the shared budget for partial requests both apply.
@@ -288,6 +293,15 @@ mod tests {
             );
             assert!(hold_parsed(&budget, share, input_limits::VALUES_MAX * VALUE_BYTES).is_ok());
         }
+    }
+
+    #[test]
+    fn workers_have_more_room_and_leave_enough_for_a_frame() {
+        let shares = |mib: usize| {
+            let budget = Budget::new(mib << 20);
+            ["/api/v1/jobs", "/api/v1/workers/a:report"].map(|path| share_of(&budget, path) >> 20)
+        };
+        assert_eq!([shares(24), shares(128)], [[18, 20], [96, 112]]);
     }
 
     #[test]
