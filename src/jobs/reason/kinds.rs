@@ -192,7 +192,7 @@ reasons! {
         WorkerReserved = "worker_reserved", blocks: true { worker: WorkerId, job: Option<JobId> }
         HasReservation = "has_reservation", blocks: false { worker: WorkerId }
         /// Many jobs of the queue are being changed at once.
-        BulkOperation = "bulk_operation", blocks: false {}
+        BulkOperation = "bulk_operation", blocks: true {}
         /// Running jobs hold the slots that the job needs while they wait for other jobs.
         HoldersWaiting = "holders_waiting", blocks: false { running: u64, jobs: Vec<JobId> }
         /// Other groups and queues come first.

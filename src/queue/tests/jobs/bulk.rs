@@ -120,6 +120,9 @@ fn only_other_queues_start_jobs_meanwhile() {
     rig.register_commands("w", 8);
     start(&mut rig, 0, Action::Cancel, &ids[1..]);
     assert_eq!(rig.scheduled(), [id(1000)]);
+    let reasons = rig.machine.explain(id(0)).unwrap().reasons;
+    assert!(reasons.iter().any(|it| it.name() == "bulk_operation" && it.holds()), "{reasons:?}");
+    assert!(reasons.iter().all(|it| it.name() != "next"), "{reasons:?}");
     let outdated = Command::AssignJob(vec![Pair { job: id(999), ..pair(0, "w", 1) }]);
     assert_eq!(rig.apply(outdated), Outcome::Assigned(0));
     finish(&mut rig);
