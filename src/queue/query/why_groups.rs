@@ -79,9 +79,9 @@ impl Machine {
             return None;
         }
         let text = format!(
-            "has ready jobs with {} combinations of priority and tags. Only the first \
-             {OFFERS_MAX} are considered, and this job's is not among them. Start workers for the \
-             other jobs, or cancel them.",
+            "has ready jobs with {} combinations of priority, tags and kind of size. Only the \
+             first {OFFERS_MAX} are considered, and this job's is not among them. Start workers \
+             for the other jobs, or cancel them.",
             group.lines().count()
         );
         let (combinations, limit) = (group.lines().count() as u64, u32::try_from(OFFERS_MAX).ok()?);
