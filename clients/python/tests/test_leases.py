@@ -320,6 +320,21 @@ class Interruptions(Case):
             run.result()
         self.assertEqual(job.status, "pending")
 
+    def test_a_counted_delay_of_a_low_level_handler_uses_up_a_retry(self):
+        def handle(job):
+            raise raftq.RetryAfter(0, counts=job.attempt > 1)
+
+        worker = raftq.Worker(self.cluster.addrs)
+        worker.task("counted")(handle)
+        with raftq.Client(self.cluster.addrs) as client, ThreadPoolExecutor(1) as pool:
+            job = client.submit(payload=b"", queue="counted", retries=1)
+            pool.submit(worker.run)
+            try:
+                ended = client.wait([job], 60)[job]
+            finally:
+                worker.stop()
+        self.assertEqual((ended["status"], ended["attempt"]), ("failed", 3))
+
     def test_a_task_that_ends_its_worker_fails_alone(self):
         jobs = [tasks.healthy.submit() for _ in range(4)]
         culprit = tasks.exit_worker.submit()

@@ -719,10 +719,14 @@ def _unstarted_body(job: bytes, fence: int) -> Map:
     return {**update_body(job, fence, b"", "its worker did not start it"), "unstarted": True}
 
 
-def _next_step(fault: BaseException) -> Map:
+def _next_step(fault: BaseException, can_count: bool) -> Map:
     """The keys by which a report says what happens after a handler's exception."""
     if isinstance(fault, RetryAfter):
-        return {"retry_after_ms": math.ceil(fault.seconds * 1000), "hold_group": bool(fault.hold_group)}
+        counts = getattr(fault, "counts", False)
+        if counts and not can_count:  # the usual backoff uses up a retry too, while a free delay could repeat for ever
+            return {}
+        delay = {"retry_after_ms": math.ceil(fault.seconds * 1000), "hold_group": bool(fault.hold_group)}
+        return {**delay, "counts": True} if counts else delay
     return {"final": True} if isinstance(fault, Final) else {}
 
 

@@ -1123,7 +1123,7 @@ class Worker:
         except BaseException as fault:  # also SystemExit: it ends the attempt, not the worker
             if os.getpid() != self._pid:
                 _exit_forked_child(fault)
-            report, next_step = Report(error=error_text(fault)), _next_step(fault)
+            report, next_step = Report(error=error_text(fault)), _next_step(fault, job._counts_delays)
             if isinstance(fault, RetryAfter) and job._can_postpone:
                 log.info("job %s, attempt %d: %s", job.id.hex(), job.attempt, report.error)
             else:
