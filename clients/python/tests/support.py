@@ -6,7 +6,7 @@ import importlib.util
 import os
 import sys
 import unittest
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[3] / "tests/support"))
@@ -45,8 +45,8 @@ def until(condition: Callable[[], object], what: str) -> None:
 class Cluster(cluster.Cluster):
     """A started cluster, whose workers import their applications from this directory."""
 
-    def __init__(self, binary: str, nodes: int = 1) -> None:
-        super().__init__(binary, nodes)
+    def __init__(self, binary: str, nodes: int = 1, flags: Sequence[object] = ()) -> None:
+        super().__init__(binary, nodes, flags=flags)
         self.cwd = TESTS
         _open_clusters.append(self)
         self.callback(_open_clusters.remove, self)

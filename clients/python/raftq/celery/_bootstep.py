@@ -5,10 +5,13 @@ from __future__ import annotations
 import functools
 import weakref
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any
 
 import celery
 from celery import bootsteps, signals
+from celery.concurrency.base import BasePool
+from celery.concurrency.thread import ApplyResult
 from celery.exceptions import ImproperlyConfigured
 from celery.worker.consumer.mingle import Mingle
 from celery.worker.request import Request
@@ -19,7 +22,7 @@ from ._channel import Channel
 from ._consumer import JobConsumer
 from ._history import StartRecorder
 from ._intake import Delivery
-from ._requests import METHODS, Execution
+from ._requests import METHODS, Execution, Host
 
 OLDEST_CELERY, NEWEST_CELERY = (5, 6), (5, 7)
 
@@ -31,11 +34,19 @@ def install(sender: Any, **_: object) -> None:
     Mingle.compatible_transports.add("raftq")
 
 
-def check_celery() -> None:
+def check_celery(consumer: Any) -> None:
+    """Checks for what the transport uses beyond Celery's documented interfaces."""
+    used = {
+        Request: (*METHODS, "acknowledged", "request_dict", "time_start"),
+        Mingle: ("compatible_transports",),
+        BasePool: ("is_green", "num_processes"),
+        ApplyResult(Future()): ("f",),
+        consumer: ("controller", "on_decode_error", "pool", "prefetch_multiplier"),
+    }
+    missing = [name for owner, names in used.items() for name in names if not hasattr(owner, name)]
     version = tuple(celery.VERSION[:2])
-    missing = [name for name in METHODS if not callable(getattr(Request, name, None))]
     if version < OLDEST_CELERY or missing:
-        why = f", whose Request lacks {', '.join(missing)}" if missing else ""
+        why = f", which lacks {', '.join(missing)}" if missing else ""
         raise ImproperlyConfigured(
             f"raftq does not support Celery {celery.__version__}{why}: install Celery 5.6 or 5.7"
         )
@@ -45,8 +56,10 @@ def check_celery() -> None:
 
 def _slots(consumer: Any, _prefetch_count: int = 0) -> int:
     """Celery's own count also changes with every ETA, which would restart the intake."""
-    autoscaler = getattr(consumer.controller, "autoscaler", None)
-    processes = autoscaler.max_concurrency if autoscaler else consumer.pool.num_processes
+    pool, autoscaler = consumer.pool, getattr(consumer.controller, "autoscaler", None)
+    # In Celery 5.6, a green pool counts only the greenlets that are running.
+    size = max(pool.num_processes, pool.limit if pool.is_green else 0)
+    processes = autoscaler.max_concurrency if autoscaler else size
     return int(max(processes, 1) * consumer.prefetch_multiplier or WORKER_SLOTS_MAX)
 
 
@@ -60,12 +73,13 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         self.enabled = consumer.conninfo.transport.driver_type == "raftq"
         self._consumer = consumer
         self._channel: Channel | None = None
+        self._is_started = False
         # Celery gets a new channel when it reconnects, but its running tasks keep their jobs.
         self._deliveries = weakref.WeakValueDictionary[str, Delivery]()
         self._job_consumers: list[JobConsumer] = []
         if not self.enabled:
             return
-        check_celery()
+        check_celery(consumer)
         consumer.conninfo.transport.broadcaster.buffers_events = True
         consumer.on_decode_error = functools.partial(self._on_undecodable, consumer.on_decode_error)
         self._recorder = StartRecorder()
@@ -78,6 +92,8 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def start(self, consumer: Any) -> None:
         channel = self._channel = consumer.task_consumer.channel
+        self._is_started = True
+        self._host = Host(consumer.pool, self._recorder, self._free_process, self._interrupt)
         channel.jobs.hostname = consumer.hostname
         channel.slots_for = functools.partial(_slots, consumer)
         channel.basic_qos()
@@ -89,6 +105,7 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def stop(self, consumer: Any) -> None:
         """Gives back the prefetched jobs, so that they need not wait for the running tasks."""
+        self._is_started = False
         if self._channel:
             self._channel.jobs.pause()
             for delivery in self._channel.jobs.deliveries():
@@ -96,8 +113,10 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def shutdown(self, consumer: Any) -> None:
         """Runs after the pool has stopped. During an outage, results wait for one lease."""
+        transport = consumer.conninfo.transport
         for jobs in self._job_consumers:
-            jobs.close(consumer.conninfo.transport.settings.lease_ms / 1000)
+            jobs.close(transport.settings.lease_ms / 1000)
+        transport.broadcaster.flush()
         self._recorder.close()
         for signal, receiver in self._receivers.items():
             signal.disconnect(receiver)
@@ -109,6 +128,18 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         if self._channel:
             self._channel.transport.inbox.put(action, is_urgent=True)
 
+    def _free_process(self) -> None:
+        """Celery would do this by recursion, which overflows if many tasks in a row are skipped."""
+        if semaphore := self._consumer.controller.semaphore:
+            self._on_loop(semaphore.release)
+
+    def _interrupt(self, action: Callable[[], None]) -> None:
+        """The loop ends when a warm shutdown starts, and a full green pool blocks it."""
+        if self._is_started and not self._consumer.pool.is_green:
+            self._on_loop(action)
+        else:
+            action()
+
     def _settle(self, delivery: Delivery, action: Callable[[], None]) -> None:
         """Applies an acknowledgement or rejection only to a message that has no other outcome.
 
@@ -119,13 +150,14 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
 
     def _on_received(self, request: Any, **_: object) -> None:
         if delivery := self._delivery(request.message.properties):
-            Execution(delivery, self._consumer.pool, self._recorder).wrap(request, self._on_loop)
+            Execution(delivery, self._host).wrap(request)
 
     def _on_revoked(self, request: Any, expired: bool, **_: object) -> None:
         if not (delivery := self._delivery(request.properties)):
             return
 
         def cancel() -> Report:
+            delivery.is_cancelled = True
             _jobs.cancel_quietly(delivery.cluster, delivery.job.id)
             return Report(error="revoked", final=True)  # This counts only if the cancel failed.
 

@@ -20,9 +20,12 @@ from .._core import (
     NOT_FOUND,
     PERMISSION_DENIED,
     RESOURCE_EXHAUSTED,
+    SUBMIT_JOB,
     Client,
     RaftqError,
     _warn,
+    new_job_id,
+    submit_body,
 )
 from ._cluster import Cluster, in_background
 from ._messages import Envelope, check_size, encode
@@ -34,10 +37,13 @@ RETENTION = {EVENTS: {"count": 20}, BROADCASTS: {"count": 100}, REPLIES: {"count
 WATCH = 0x1F
 WATCH_MS = 5_000
 WATCH_PAUSE_S = 0.01
+POLL_PAUSE_S = 0.25
 RETRY_PAUSE_S = 1.0
 NEVER_MS = 316_224_000_000  # the longest delay, ten years
 BUFFERED_BYTES_MAX = 8 << 20
 BATCH_PAUSE_S = 0.1
+# A batch of events is dropped after an outage of this length.
+EVENTS_TIMEOUT_S = 50.0
 FLUSH_S = 2.0
 
 Listener = Callable[[Envelope], None]
@@ -59,6 +65,8 @@ class Broadcaster:
 
     def publish(self, queue: str, envelope: Envelope) -> None:
         message = encode(envelope)
+        if queue == REPLIES and (token := self._cluster.settings.token):
+            message = message.replace(token.encode(), b"**")  # `inspect stats` quotes the URL.
         check_size(b"[%b]" % message)
         if queue != EVENTS or not self.buffers_events:
             self._submit(queue, [message])
@@ -79,7 +87,7 @@ class Broadcaster:
     def _send_events(self) -> None:
         while batch := self._next_batch():
             try:
-                self._submit(EVENTS, batch)
+                self._submit(EVENTS, batch, EVENTS_TIMEOUT_S)
             except RaftqError as error:
                 _warn("celery events", f"dropping Celery's events: {error}")
             time.sleep(BATCH_PAUSE_S)
@@ -94,14 +102,14 @@ class Broadcaster:
                 self._sender = None
         return batch
 
-    def _submit(self, queue: str, messages: list[bytes]) -> None:
+    def _submit(self, queue: str, messages: list[bytes], timeout: float | None = None) -> None:
         if not self._has_checked_retention:
             self._check_retention()
             self._has_checked_retention = True
         payload = b"[%b]" % b",".join(messages)
-        self._cluster.client.submit(
-            payload=payload, queue=queue, delay_ms=NEVER_MS, unique="latest", replace=True
-        )
+        options = {"delay_ms": NEVER_MS, "unique": "latest", "replace": True}
+        body = submit_body(new_job_id(), queue, None, payload, options)
+        self._cluster.client.call(SUBMIT_JOB, body, timeout)
 
     def _check_retention(self) -> None:
         client = self._cluster.client
@@ -179,15 +187,15 @@ class _Feed:
             yield from json.loads(payload)
         self._position = page["next"]
         if not page["events"]:
-            self._client._leader = None  # The node may be cut off from the others.
+            self._client.status()  # Moves to the leader, in case this node is cut off.
 
     def _watch(self) -> dict[str, Any]:
         body = {"queue": self._queue, "after": self._position}
         try:
             return self._client.call(WATCH, {**body, "wait_ms": WATCH_MS}, RETRY_PAUSE_S * 3)
         except RaftqError as error:
-            self._client._leader = None
             if error.code == RESOURCE_EXHAUSTED:  # The node has too many waiting watchers.
+                time.sleep(POLL_PAUSE_S)
                 return self._client.call(WATCH, body)
             if error.code != FAILED_PRECONDITION:
                 raise

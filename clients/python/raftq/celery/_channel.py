@@ -245,6 +245,7 @@ class Channel(StdChannel):  # type: ignore[misc]
                 self._subscriptions[queue] = _Subscription(self, bindings, names)
             self._subscriptions[queue].callback = callback
         if not feeds or None in feeds.values():
+            self.jobs.is_intermittent |= no_ack and not is_durable
             self.jobs.add(valid_name(queue), functools.partial(self._deliver, callback, no_ack))
         self._consumers[consumer_tag] = queue
         return consumer_tag

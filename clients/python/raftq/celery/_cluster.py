@@ -11,7 +11,7 @@ from urllib.parse import unquote, urlsplit
 from celery import current_task
 from kombu.exceptions import OperationalError
 
-from .._core import PERMISSION_DENIED, Client, RaftqError, _checked_lease
+from .._core import PERMISSION_DENIED, UNAUTHENTICATED, Client, RaftqError, _checked_lease
 
 DEFAULT_PORT = 7101
 DEFAULT_LEASE = "30s"
@@ -24,15 +24,18 @@ class Unavailable(ConnectionError):
 
 
 class Settings(NamedTuple):
-    """The contents of `broker_url` and `broker_transport_options`."""
+    """The values of `broker_url`, `broker_transport_options` and `broker_connection_timeout`."""
 
     addrs: tuple[str, ...]
     token: str | None
     lease_ms: int
     reverse_priority: bool
+    timeout_s: float
 
     @classmethod
-    def parse(cls, urls: Sequence[str], options: Mapping[str, Any]) -> Settings:
+    def parse(
+        cls, urls: Sequence[str], options: Mapping[str, Any], timeout_s: float | None = None
+    ) -> Settings:
         """Ignores unknown options, because the result backend and other brokers share them."""
         nodes = [_parse_url(url.strip()) for url in urls if url.strip()]
         tokens = {token for _, token in nodes if token}
@@ -42,7 +45,8 @@ class Settings(NamedTuple):
         if isinstance(lease, str):
             raise ValueError('invalid lease "auto": expected a duration such as "30s"')
         addrs = tuple(dict.fromkeys(addr for addr, _ in nodes))
-        return cls(addrs, next(iter(tokens), None), lease, bool(options.get("reverse_priority")))
+        token, is_reversed = next(iter(tokens), None), bool(options.get("reverse_priority"))
+        return cls(addrs, token, lease, is_reversed, timeout_s or TASK_TIMEOUT_S)
 
     def __repr__(self) -> str:
         return f"Settings({','.join(self.addrs)})"  # Error trackers record local variables.
@@ -68,7 +72,7 @@ class Cluster:
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self._client = self.new_client()
+        self._client = Client(settings.addrs, settings.timeout_s, token=settings.token)
         self._task_client = Client(settings.addrs, TASK_TIMEOUT_S, token=settings.token)
         # An attempt belongs to the environment's token, with which its worker has registered.
         self.worker_client = Client(settings.addrs, TASK_TIMEOUT_S)
@@ -79,7 +83,10 @@ class Cluster:
         return self._task_client if is_in_task() else self._client
 
     def new_client(self) -> Client:
-        return Client(self.settings.addrs, token=self.settings.token)
+        """Returns a client that starts at the known leader, since another node may be silent."""
+        client = Client(self.settings.addrs, token=self.settings.token)
+        client._leader = self.client._leader
+        return client
 
 
 def is_in_task() -> bool:
@@ -103,7 +110,7 @@ def rejection(error: RaftqError) -> Exception:
         "broker URL. See docs/celery.md"
     )
     rejected: Exception = OperationalError(
-        f"raftq: {error}{advice if error.code == PERMISSION_DENIED else ''}"
+        f"raftq: {error}{advice if error.code in (PERMISSION_DENIED, UNAUTHENTICATED) else ''}"
     )
     return rejected
 

@@ -4,11 +4,20 @@ from __future__ import annotations
 
 import functools
 import queue as queues
+import threading
 from collections.abc import Callable
 
 from celery.exceptions import WorkerShutdown
 
-from .._core import TRY_SECONDS, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, RaftqError, Report, log
+from .._core import (
+    PERMISSION_DENIED,
+    TRY_SECONDS,
+    WORKER_QUEUES_MAX,
+    WORKER_SLOTS_MAX,
+    RaftqError,
+    Report,
+    log,
+)
 from . import _history, _jobs
 from ._cluster import Cluster, in_background, rejection
 from ._inbox import Inbox
@@ -17,26 +26,28 @@ from ._intake import Delivery, Intake
 # Stands in for kombu's unlimited prefetch count.
 DEFAULT_SLOTS = 256
 GET_POLL_S = 0.2
+UNDRAINED_S = 0.5
 
 Callback = Callable[[Delivery], bool]
 
 
 class JobConsumer:
     """A raftq worker has fixed queues and slots. After a change, this starts a new one, and the
-    previous one exits once its jobs have finished."""
+    previous one exits once its jobs have finished. Too many queues for one get several."""
 
     def __init__(self, cluster: Cluster, inbox: Inbox) -> None:
         self._cluster, self._inbox = cluster, inbox
         # Set if the jobs go to a Celery worker.
         self.hostname: str | None = None
+        # Set for the replies of the `rpc://` backend, which drains only while a caller waits.
+        self.is_intermittent = False
         self._slots = DEFAULT_SLOTS
         self._callbacks: dict[str, Callback] = {}  # by queue
-        self._current: Intake | None = None
+        self._current: list[Intake] = []
         self._intakes: set[Intake] = set()
+        self._permitted: set[str] = set()  # the queues of earlier registrations
 
     def add(self, queue: str, callback: Callback) -> None:
-        if len({*self._callbacks, queue}) > WORKER_QUEUES_MAX:
-            raise ValueError(f"a worker can consume at most {WORKER_QUEUES_MAX} queues")
         self._callbacks[queue] = callback
         self._replace_intake()
 
@@ -59,7 +70,7 @@ class JobConsumer:
     def get(self, queue: str) -> Delivery | None:
         """Takes one job, if any is ready."""
         for previous in list(self._intakes):
-            if previous is not self._current and not previous.deliveries():
+            if previous not in self._current and not previous.deliveries():
                 previous.is_closed.wait(TRY_SECONDS)  # It may be requeuing a job.
         if not _jobs.counts(self._cluster, queue)[0]:
             return None
@@ -106,19 +117,31 @@ class JobConsumer:
 
     def _replace_intake(self) -> None:
         """The new one starts at the next drain, so that several changes need only one."""
-        if self._current:
-            self._current.drain()
-        self._current = None
+        for intake in self._current:
+            intake.drain()
+            self._permitted.update(intake.permitted_queues())
+        self._current = []
         if self._callbacks:
             self._inbox.put(self._start_intake, is_urgent=True)
 
     def _start_intake(self) -> None:
-        if self._callbacks and not self._current:
-            names = list(self._callbacks)
-            self._current = Intake(
-                self._cluster, self.hostname, names, self._slots, self._receive, self._on_exit
-            )
-            self._intakes.add(self._current)
+        names = [] if self._current else list(self._callbacks)
+        for start in range(0, len(names), WORKER_QUEUES_MAX):
+            some, slots = names[start : start + WORKER_QUEUES_MAX], self._slots
+            intake = Intake(self._cluster, self.hostname, some, slots, self._receive, self._on_exit)
+            self._current.append(intake)
+            self._intakes.add(intake)
+            if self.is_intermittent:
+                in_background(self._suspend_when_undrained, intake)
+
+    def _suspend_when_undrained(self, intake: Intake) -> None:
+        """Otherwise a thread that no longer waits for results would withhold them for ever."""
+        while not intake.is_closed.wait(UNDRAINED_S):
+            probe = threading.Event()
+            self._inbox.put(probe.set, is_urgent=True)
+            if not probe.wait(UNDRAINED_S):
+                self._inbox.put(self._replace_intake, is_urgent=True)
+                intake.close(TRY_SECONDS)
 
     def _receive(self, delivery: Delivery) -> None:
         if delivery.job.has_checkpoints:
@@ -145,10 +168,17 @@ class JobConsumer:
     def _on_exit(self, intake: Intake, error: Exception | None) -> None:
         def end_consumer() -> None:
             self._intakes.discard(intake)
-            if intake is self._current:
-                self._current = None
-                if isinstance(error, RaftqError):
-                    raise rejection(error) from error
+            if intake not in self._current:
+                return
+            self._current.remove(intake)
+            if not isinstance(error, RaftqError):
                 raise error or WorkerShutdown(0)  # after `raftq worker drain`
+            added = intake.queues - self._permitted
+            if not (error.code == PERMISSION_DENIED and self._permitted and added):
+                raise rejection(error) from error
+            # One mistyped `add_consumer` must not stop every worker.
+            log.error("cannot consume %s: %s", ", ".join(sorted(added)), error)
+            for queue in added:
+                self.remove(queue)
 
         self._inbox.put(end_consumer, is_urgent=True)

@@ -8,7 +8,7 @@ from typing import Any
 
 from kombu.utils import json
 
-from .._core import READ_CHECKPOINTS, WRITE_CHECKPOINT, RaftqError, Report, _warn
+from .._core import READ_CHECKPOINTS, STALE_FENCE, WRITE_CHECKPOINT, RaftqError, Report, _warn
 from . import _retries
 from ._cluster import in_background
 from ._intake import Delivery
@@ -74,11 +74,14 @@ class StartRecorder:
         self._started.put((time.monotonic() + START_DELAY_S, delivery))
 
     def record_now(self, delivery: Delivery) -> None:
-        """For a task that could take the worker's process with it."""
+        """For a task that could take the worker's process with it. Releases an ended attempt."""
         try:
             _save_started(delivery, START_WAIT_S)
-        except RaftqError:
-            self.record_soon(delivery)
+        except RaftqError as error:
+            if error.code == STALE_FENCE:
+                delivery.release()
+            else:
+                self.record_soon(delivery)
 
     def close(self) -> None:
         self._started.put(None)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TypeVar
 
 from .. import _core
@@ -35,6 +35,8 @@ class Delivery:
         self.is_cancelled = self.is_settled = False
         # Called from another thread if the job is cancelled after `begin`.
         self.on_cancel: Callable[[], object] = bool
+        # Replaces the release of a task that has begun.
+        self.if_interrupted: Report | None = None
 
     def begin(self) -> bool:
         """Returns whether the task may start. If not, the job is no longer this worker's."""
@@ -58,10 +60,12 @@ class Delivery:
         """Requeues the job without using up an attempt."""
         if not self._claim():
             return
-        if self.has_begun:
+        if self.if_interrupted:
+            self._send(self.if_interrupted)
+        elif self.has_begun:
             self._send(Report(error="its worker was stopped"), interrupted=True)
         else:
-            self._intake.report(self.job, _unstarted_body(self.job.id, self.job.fence))
+            self._intake.report(self, _unstarted_body(self.job.id, self.job.fence))
 
     def release_unless_begun(self) -> None:
         with self._intake._changed:
@@ -85,7 +89,7 @@ class Delivery:
 
     def _send(self, report: Report, **more: bool) -> None:
         update = report_body(self.job.id, self.job.fence, report, self.job.keep_output)
-        self._intake.report(self.job, {**update, **more})
+        self._intake.report(self, {**update, **more})
 
     def _withdrawn(self, is_cancelled: bool) -> None:
         """A task whose lease has expired keeps running, as it does with Celery's other brokers."""
@@ -119,7 +123,7 @@ class Intake(_core.Worker):
         self,
         cluster: Cluster,
         hostname: str | None,
-        queues: Iterable[str],
+        queues: list[str],
         slots: int,
         on_delivery: Callable[[Delivery], None],
         on_exit: Callable[[Intake, Exception | None], None],
@@ -129,6 +133,7 @@ class Intake(_core.Worker):
         super().__init__(cluster.settings.addrs, slots, name=name, grace=FOREVER_S)
         if hostname is None:
             self._beats = _ThreadHeartbeats(self._notify)
+        self.queues = frozenset(queues)
         self._handlers = dict.fromkeys(queues, lambda _job: None)
         self.cluster, self._on_delivery, self._on_exit = cluster, on_delivery, on_exit
         self._deliveries: dict[int, Delivery] = {}  # by fence, until they are reported
@@ -138,6 +143,9 @@ class Intake(_core.Worker):
     def deliveries(self) -> list[Delivery]:
         with self._changed:
             return list(self._deliveries.values())
+
+    def permitted_queues(self) -> frozenset[str]:
+        return self.queues if self._is_registered else frozenset()
 
     def has_assignment(self) -> bool:
         """Whether it has received a job, or the cluster has one for it."""
@@ -168,10 +176,13 @@ class Intake(_core.Worker):
         self.stop()
         self.is_closed.wait(LEAVE_S)
 
-    def report(self, job: Job, update: _core.Map) -> None:
+    def report(self, delivery: Delivery, update: _core.Map) -> None:
         """The second half of `Worker._work`."""
+        job = delivery.job
         with self._changed:
-            if job.fence in self._running and ("unstarted" in update or "interrupted" in update):
+            is_release = "unstarted" in update or "interrupted" in update
+            # The cluster may reject these reports, which is no reason for a warning.
+            if job.fence in self._running and (is_release or delivery.is_cancelled):
                 self._confirming.add(job.fence)
             self._end(job, update)
             if job.fence in self._stopping:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import datetime
 import hashlib
 import re
 from typing import Any
 
 import kombu
+from celery.utils.time import maybe_iso8601, maybe_make_aware
 from kombu.exceptions import EncodeError
 from kombu.serialization import loads
 from kombu.utils import json
@@ -83,11 +83,10 @@ def task_fields(envelope: Envelope) -> dict[str, Any]:
 
 
 def eta_ms(fields: dict[str, Any]) -> int | None:
-    """Returns the ETA in Unix time. Celery's worker handles one without a zone, or rejects it."""
-    with contextlib.suppress(TypeError, ValueError, OverflowError):
-        eta = datetime.datetime.fromisoformat(fields.get("eta") or "")
-        if eta.tzinfo:
-            return max(0, int(eta.timestamp() * 1000) + 1)
+    """Returns the ETA in Unix time, as a worker reads it. A worker rejects an unreadable one."""
+    with contextlib.suppress(AttributeError, TypeError, ValueError, OverflowError):
+        if eta := maybe_iso8601(fields.get("eta")):
+            return max(0, int(maybe_make_aware(eta).timestamp() * 1000) + 1)
     return None
 
 

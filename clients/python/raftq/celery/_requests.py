@@ -10,7 +10,7 @@ import contextlib
 import functools
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from billiard.einfo import ExceptionInfo
 from celery import exceptions, states
@@ -32,8 +32,12 @@ METHODS = (
     "reject",
     "terminate",
     "cancel",
+    "send_event",
 )
 RESULT_BYTES_MAX = 1024
+SUCCEEDED = b"its process was lost after the task had succeeded"
+RETRIED = b"retried as a new job with the same celery_id"
+VERDICTS = {"task-succeeded": SUCCEEDED, "task-retried": RETRIED}
 
 
 def _worker_lost(message: str) -> Any:
@@ -43,25 +47,35 @@ def _worker_lost(message: str) -> Any:
         return ExceptionInfo()
 
 
+class Host(NamedTuple):
+    """What a request needs from its worker."""
+
+    pool: Any
+    recorder: _history.StartRecorder
+    # Lets the next task have the process of a skipped one.
+    free_process: Callable[[], None]
+    # Runs an action that stops a task.
+    interrupt: Callable[[Callable[[], None]], None]
+
+
 class Execution:
     """Follows one request. Each wrapper gets the method that it replaces as `original`."""
 
-    def __init__(self, delivery: Delivery, pool: Any, recorder: _history.StartRecorder) -> None:
-        self._delivery, self._pool = delivery, pool
+    def __init__(self, delivery: Delivery, host: Host) -> None:
+        self._delivery, self._host, self._pool = delivery, host, host.pool
         # Prefork gets a task only when a process is free. The other pools queue their tasks.
-        self._is_prefork = isinstance(pool, PreforkPool)
-        self._record_start = recorder.record_soon if self._is_prefork else recorder.record_now
-        self._wants_requeue = False
+        self._is_prefork = isinstance(host.pool, PreforkPool)
+        self._wants_requeue = self._is_shut_down = False
         # A killed greenlet reports success, so whoever kills it reports the outcome.
         self._is_killed_greenlet = False
+        # The type of the last event, which tells what Celery has made of a lost process.
+        self._verdict = ""
 
-    def wrap(self, request: Any, on_loop: Callable[[Callable[[], None]], None]) -> None:
+    def wrap(self, request: Any) -> None:
         self._request = request
         for name in METHODS:
             setattr(request, name, functools.partial(getattr(self, name), getattr(request, name)))
-        # The loop of a green pool blocks while the pool is full.
-        stop = self._stop_cancelled
-        self._delivery.on_cancel = stop if self._pool.is_green else functools.partial(on_loop, stop)
+        self._delivery.on_cancel = functools.partial(self._host.interrupt, self._stop_cancelled)
 
     def execute_using_pool(self, original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         delivery = self._delivery
@@ -70,8 +84,13 @@ class Execution:
             self._fail_orphan()
         if delivery.is_settled or self._is_prefork and not delivery.begin():
             task_ready(self._request)
-            raise exceptions.TaskRevokedError(self._request.id)  # Celery then frees the process.
-        result = original(*args, **kwargs)
+            self._host.free_process()
+            return None
+        try:
+            result = original(*args, **kwargs)
+        except Exception:  # No callback will follow. A revoked task has its outcome already.
+            delivery.release()
+            raise
         # A thread or greenlet that dies of an error outside the task calls no callback.
         if future := getattr(result, "f", None):
             future.add_done_callback(self._on_pool_done)
@@ -82,7 +101,7 @@ class Execution:
     def on_accepted(self, original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
         """Except under prefork, this runs in the task's thread, and an exception skips the task."""
         request, delivery = self._request, self._delivery
-        if not self._is_prefork and not delivery.begin():
+        if not self._is_prefork and not self._begin_in_process():
             task_ready(request)
             if self._pool.is_green:
                 from greenlet import GreenletExit
@@ -90,8 +109,8 @@ class Execution:
                 raise GreenletExit
             raise exceptions.TaskRevokedError(request.id)
         original(*args, **kwargs)
-        if not request.task.acks_late:
-            self._record_start(delivery)
+        if self._is_prefork and not request.task.acks_late:
+            self._host.recorder.record_soon(delivery)
         if delivery.is_cancelled:  # It had no process to terminate until now.
             self._stop_cancelled()
 
@@ -132,16 +151,32 @@ class Execution:
         try:
             original(*args, **kwargs)
         except BaseException:
-            self._is_killed_greenlet = False
+            if self._is_killed_greenlet:  # The result backend may have failed after the kill.
+                self._delivery.release()
             raise
 
     def cancel(self, original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
-        """A cold shutdown terminates the task. Celery repeats it only with `acks_late`."""
+        """A cold shutdown terminates the task. Celery repeats it only with `acks_late`.
+
+        A child process may have finished during a soft shutdown. Its result then arrives later.
+        """
+        if not self._request.task.acks_late:
+            self._delivery.if_interrupted = Report(error="stopped by a cold shutdown", final=True)
+        self._is_shut_down = self._is_prefork
         self.terminate(original, *args, **kwargs)
-        if self._request.task.acks_late:
+        if self._is_killed_greenlet:
             self._delivery.release()
-        else:
-            self._delivery.finish(Report(error="terminated by a cold shutdown", final=True))
+
+    def send_event(self, original: Callable[..., Any], type: str, **fields: Any) -> None:
+        self._verdict = type
+        original(type, **fields)
+
+    def _begin_in_process(self) -> bool:
+        """Returns whether a task may start in the worker's own process."""
+        delivery = self._delivery
+        if delivery.begin() and not self._request.task.acks_late:
+            self._host.recorder.record_now(delivery)
+        return not delivery.is_settled
 
     def _on_pool_done(self, *_: object) -> None:
         if not self._delivery.has_begun:
@@ -168,7 +203,7 @@ class Execution:
             if request.task.backend.persistent:
                 state = request.task.backend.get_state(request.id)
         if state == states.SUCCESS:
-            self._delivery.finish(Report(b"its worker was lost after the task had succeeded"))
+            self._delivery.finish(Report(SUCCEEDED))
             return
         info = _worker_lost("the worker was lost while it ran this task, which has no acks_late")
         if state in states.READY_STATES:
@@ -190,6 +225,13 @@ class Execution:
         delivery = self._delivery
         if delivery.is_settled:
             return
+        if isinstance(error, (SystemExit, KeyboardInterrupt, exceptions.Terminated)):
+            error = exceptions.WorkerLostError(f"the task's process exited: {error!r}")
+        if isinstance(error, exceptions.WorkerLostError):
+            if self._is_shut_down:
+                return delivery.release()
+            if output := VERDICTS.get(self._verdict):
+                return delivery.finish(Report(output))
         is_crash = isinstance(error, (exceptions.WorkerLostError, exceptions.TimeLimitExceeded))
         if self._wants_requeue and is_crash and not delivery.job.retries_left:
             self._store_failure(error)  # Celery expects another delivery, and has stored nothing.
@@ -211,7 +253,7 @@ class Execution:
         if delay_ms is not None:
             return Report(b"", stderr, text, retry_after_ms=delay_ms)
         if is_retry:
-            return Report(b"retried as a new job", stderr)
+            return Report(RETRIED, stderr)
         if isinstance(error, exceptions.Ignore):
             return Report(b"ignored or replaced")
         if self._wants_requeue and not is_crash and job._can_postpone:

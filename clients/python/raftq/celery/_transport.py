@@ -44,7 +44,8 @@ class Transport(base.Transport):  # type: ignore[misc]
         if client.ssl:
             raise ValueError("raftq ignores broker_use_ssl: remove it, and set RAFTQ_CA for TLS")
         # The alternates are all the URLs, whichever of them kombu has failed over to.
-        self.settings = Settings.parse(client.alt or [client.hostname], client.transport_options)
+        urls = client.alt or [client.hostname]
+        self.settings = Settings.parse(urls, client.transport_options, client.connect_timeout)
         self.pid = os.getpid()
         self.router = _routing.Router()
         self.temporary_queues: set[str] = set()
@@ -75,14 +76,13 @@ class Transport(base.Transport):  # type: ignore[misc]
         """Checks that a node responds. The clients reconnect by themselves from then on."""
         if not is_in_task():  # A task's requests wait for the cluster instead.
             with kombu_errors():
-                self.cluster.client.call(PING, {}, self.client.connect_timeout or None)
+                self.cluster.client.call(PING, {})
         return self
 
     def close_connection(self, connection: object) -> None:
         for channel in list(self.channels):
             channel.close()
         if self.pid == os.getpid():
-            self.broadcaster.flush()
             self.unregister_from_event_loop(connection, self._hub)
         if self._inbox:
             self._inbox.close()

@@ -22,6 +22,7 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
     app.conf.update(
         broker_url=url,
         broker_transport="raftq.celery:Transport",
+        broker_connection_timeout=30,
         result_backend=f"file://{folder}",
         result_chord_retry_interval=0.1,
         accept_content=["json", "pickle"],
@@ -52,12 +53,23 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
         record(name)
         os.kill(os.getpid(), signal.SIGKILL)
 
+    def leave(name: str) -> None:
+        record(name)
+        raise SystemExit(3)
+
+    def crash_once(name: str) -> None:
+        if name not in Path(folder, "runs").read_text().splitlines():
+            crash(name)
+
     task("note")(record)
     task("limited", rate_limit="1/h")(record)
     task("hold")(hold)
     task("hold_late", acks_late=True)(hold)
     task("crash")(crash)
     task("crash_late", acks_late=True, reject_on_worker_lost=True)(crash)
+    task("crash_once", retry_on_worker_lost=True, default_retry_delay=0)(crash_once)
+    task("leave")(leave)
+    task("leave_late", acks_late=True, reject_on_worker_lost=True)(leave)
 
     @task("total")
     def total(numbers: list[int]) -> int:
@@ -95,9 +107,9 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
             raise Reject("later", requeue=True)
         return "redelivered"
 
-    @task("leave")
-    def leave() -> None:
-        raise SystemExit(3)
+    @task("large")
+    def large() -> str:
+        return "x" * (2 << 20)
 
     return app
 

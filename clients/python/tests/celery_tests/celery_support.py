@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -35,8 +36,8 @@ def value(result: Any, **options: object) -> Any:
 class Shop(support.Cluster):
     has_process_groups = True
 
-    def __init__(self, nodes: int = 1, **settings: object) -> None:
-        super().__init__(os.environ["RAFTQ"], nodes)
+    def __init__(self, nodes: int = 1, flags: Sequence[object] = (), **settings: object) -> None:
+        super().__init__(os.environ["RAFTQ"], nodes, flags)
         self.client = self.enter_context(Client(self.addrs))
         self.url = ";".join(f"raftq://{addr}" for addr in self.addrs)
         self.files = self.folder / "files"

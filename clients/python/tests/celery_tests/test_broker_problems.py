@@ -1,8 +1,10 @@
 """The situations in which Celery on Redis or RabbitMQ loses or repeats a task."""
 
+import datetime
 import time
 import unittest
 
+import celery
 from celery.exceptions import WorkerLostError
 from celery_support import DEADLINE_S, Shop, unique, until, value
 from raftq.celery import MessageTooLarge
@@ -35,6 +37,15 @@ class Problems(unittest.TestCase):
         shop.ended(delayed, "completed")
         self.assertEqual(shop.runs("delayed"), 1)
         self.assertTrue(shop.app.control.ping([worker.hostname], timeout=DEADLINE_S))
+
+    def test_long_task_is_not_given_to_an_idle_worker(self):
+        shop = self.start(**SHORT_LEASE)
+        shop.worker("-P", "solo")
+        long = shop.begin("hold_late")
+        shop.worker("-P", "solo")
+        time.sleep(SHORT_LEASE_S + 1)  # the length of the task
+        shop.open(long.gate)
+        self.assertEqual((shop.ended(long, "completed")["attempt"], shop.runs(long.gate)), (1, 1))
 
     def test_killed_workers_tasks_return_or_fail_after_one_lease(self):
         shop = self.start(**SHORT_LEASE)
@@ -83,11 +94,41 @@ class Problems(unittest.TestCase):
         self.assertRaises(WorkerLostError, value, result)
         self.assertEqual(shop.runs("crash"), 1)
 
+    def test_task_that_kills_whole_workers_does_not_loop(self):
+        shop = self.start()
+        result = shop.send("crash_late", "crash")
+        for number in range(3):
+            worker = shop.spawn_celery(f"victim-{number}", "worker", "-P", "solo", "-n", "v@test")
+            worker.hostname = "v@test"
+            worker.exit_code()
+            shop.forget(worker)
+        self.assertEqual((shop.ended(result, "failed")["attempt"], shop.runs("crash")), (3, 3))
+
+    @unittest.skipIf(celery.VERSION < (5, 7), "retry_on_worker_lost is new in Celery 5.7")
+    def test_crash_that_celery_retries_leaves_no_failed_job(self):
+        shop = self.start(worker_lost_wait=0.1)
+        shop.worker("-c", "1")
+        shop.ended(shop.send("note", "first"), "completed")
+        result = shop.send("crash_once", "crash")
+        value(result)
+        self.assertIn(b"retried as a new job", shop.ended(result, "completed")["stdout"])
+
+    def test_worker_survives_the_loss_of_many_prefetched_tasks(self):
+        shop = self.start()
+        worker = shop.worker("-c", "1", "--prefetch-multiplier", "700")
+        running = shop.begin()
+        prefetched = [shop.send("note", "prefetched") for _ in range(600)]
+        until(lambda: worker.log().count("] received") == 601, "the worker has them all")
+        shop.client.cancel([bytes.fromhex(each.id.replace("-", "")) for each in prefetched])
+        until(lambda: shop.registered(worker)[0]["running"] == 1, "the worker has dropped them")
+        shop.open(running.gate)
+        self.assertEqual((value(shop.send("total", [1])), shop.runs("prefetched")), (1, 0))
+
     def test_task_that_kills_its_process_does_not_loop(self):
         shop = self.start(worker_lost_wait=0.1)
         worker = shop.worker()
         # When processes die, prefork itself can run one delivery twice, so count the deliveries.
-        for task, deliveries in (("crash", 1), ("crash_late", 3)):
+        for task, deliveries in (("crash", 1), ("crash_late", 3), ("leave_late", 3)):
             result = shop.send(task, task)
             job = shop.ended(result, "failed")
             self.assertIn("WorkerLostError", job["error"])
@@ -97,7 +138,7 @@ class Problems(unittest.TestCase):
             self.assertGreaterEqual(shop.runs(task), deliveries)
 
     def test_leaders_that_freeze_and_die_lose_no_task(self):
-        shop = self.start(3)
+        shop = self.start(3, broker_connection_timeout=4)  # Celery's default
         shop.worker()
         names, results = [], []
 
@@ -138,11 +179,13 @@ class Problems(unittest.TestCase):
         shop = self.start()
         worker = shop.worker("-P", "solo")
         first = shop.send("total", [1], countdown=3600)
+        in_an_hour = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(hours=1)
+        naive = shop.send("total", [1], eta=in_an_hour.replace(tzinfo=None))
         retried = shop.app.tasks["count_down"].delay(1, countdown=3600)
         until(lambda: shop.job(retried)["attempt"] == 2, "the retry is scheduled")
         inspect = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S)
         self.assertEqual(inspect.scheduled(), {worker.hostname: []})
-        for result in (first, retried):
+        for result in (first, naive, retried):
             job = shop.job(result)
             self.assertEqual(job["status"], "pending")
             self.assertAlmostEqual(job["held_ms"] / 1000, time.time() + 3600, delta=600)
@@ -168,3 +211,10 @@ class Problems(unittest.TestCase):
         self.assertEqual(len(job["body"]["payload"]), 1 << 20)
         with self.assertRaisesRegex(MessageTooLarge, "1048577 bytes.* limit is 1048576"):
             shop.send("note", "x" * (largest + 1))
+
+    def test_result_too_large_for_the_next_task_fails_the_chain(self):
+        shop = self.start()
+        shop.worker("-P", "solo")
+        chain = (shop.app.tasks["large"].s() | shop.app.tasks["note"].s())()
+        self.assertIn("limit is 1048576", shop.ended(chain.parent, "failed")["error"])
+        self.assertRaisesRegex(Exception, "limit is 1048576", value, chain)

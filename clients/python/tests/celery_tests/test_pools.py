@@ -18,6 +18,10 @@ class EveryPool:
         cls.addClassCleanup(cls.shop.close)
         cls.worker = cls.shop.worker("-P", cls.pool, "-E", *cls.flags)
 
+    def test_slots_follow_the_concurrency(self):
+        processes = 1 if self.pool == "solo" else 2
+        self.assertEqual(self.shop.registered(self.worker)[0]["slots"], processes * 4)
+
     def test_task_is_a_job_with_its_id_and_name(self):
         result = self.shop.send("total", [1, 2])
         self.assertEqual(value(result), 3)
@@ -100,6 +104,8 @@ class StoppingPool(EveryPool):
         until(lambda: inspect.active()[self.worker.hostname], "the task is active")
         result.revoke(terminate=True)
         self.shop.ended(result, "cancelled")
+        self.shop.ended(self.shop.send("total", [1]), "completed")  # Reports keep their order.
+        self.assertNotIn(f"{self.shop.job(result)['id'].hex()} was rejected", self.worker.log())
 
     def test_time_limit_fails_the_job(self):
         result = self.shop.send("hold", unique("slow"), time_limit=0.2)
@@ -119,9 +125,19 @@ class Threads(EveryPool, unittest.TestCase):
     pool = "threads"
 
     def test_system_exit_fails_the_job(self):
-        self.assertIn(
-            "WorkerLostError", self.shop.ended(self.shop.send("leave"), "failed")["error"]
-        )
+        result = self.shop.send("leave", "leave")
+        self.assertIn("WorkerLostError", self.shop.ended(result, "failed")["error"])
+
+    def test_cancelled_task_does_not_start(self):
+        shop, name = self.shop, unique("cancelled")
+        running = [shop.begin(), shop.begin()]
+        prefetched = shop.send("note", name)
+        self.worker.wait_for_log(f"[{prefetched.id}] received")
+        shop.client.cancel([shop.job(prefetched)["id"]])
+        shop.open(running[0].gate)
+        self.assertEqual(value(shop.send("total", [1])), 1)
+        shop.open(running[1].gate)
+        self.assertEqual(shop.runs(name), 0)
 
     def test_cancelled_task_is_not_retried(self):
         result = self.shop.begin("hold_then_retry")
@@ -171,6 +187,40 @@ class Shutdown(unittest.TestCase):
         worker.exit_code()
         self.assertIn("cold shutdown", shop.ended(early, "failed")["error"])
         self.assertEqual((shop.job(late)["status"], shop.job(late)["attempt"]), ("pending", 1))
+
+    def test_soft_keeps_the_results_of_tasks_that_finish_in_time(self):
+        shop = self.shop
+        worker = shop.worker(settings={"worker_soft_shutdown_timeout": 8})
+        results = [shop.begin("hold"), shop.begin("hold_late")]
+        inspect = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S)
+        until(lambda: len(inspect.active()[worker.hostname]) == 2, "both tasks are active")
+        signal_main_process(worker, signal.SIGQUIT)
+        worker.wait_for_log("Soft Shutdown")
+        for result in results:
+            shop.open(result.gate)
+        worker.exit_code()
+        self.assertEqual([shop.job(each)["status"] for each in results], ["completed"] * 2)
+
+    def test_cancel_stops_a_task_that_delays_a_warm_shutdown(self):
+        shop = self.shop
+        worker = shop.worker("-c", "1")
+        running, prefetched = shop.begin(), shop.send("note", "prefetched")
+        shop.wait_for_start_record(running)
+        shop.wait_for_status(prefetched, "running")
+        signal_main_process(worker, signal.SIGTERM)
+        shop.wait_for_status(prefetched, "pending")
+        shop.cli("cancel", running.id)
+        self.assertEqual((worker.exit_code(), shop.runs(f"{running.gate} ended")), (0, 0))
+
+    def test_last_event_is_sent(self):
+        worker, types = self.shop.worker("-P", "solo"), []
+        with self.shop.app.connection() as connection:
+            handlers = {"*": lambda event: types.append(event["type"])}
+            receiver = self.shop.app.events.Receiver(connection, handlers=handlers)
+            with receiver.consumer_context() as (draining, _, _):
+                self.assertEqual(worker.stop(), 0)
+                while "worker-offline" not in types:
+                    draining.drain_events(timeout=DEADLINE_S)
 
     def test_drain_stops_the_worker(self):
         worker = self.shop.worker("-P", "solo")

@@ -1,6 +1,9 @@
 """Routing, messages, broadcasts, credentials and settings."""
 
+import contextlib
+import functools
 import os
+import socket
 import sys
 import unittest
 from unittest import mock
@@ -9,11 +12,10 @@ import kombu
 from celery import group
 from celery.exceptions import ImproperlyConfigured
 from celery.utils import worker_direct
-from celery.worker.request import Request
 from celery_support import DEADLINE_S, Shop, support, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
-from raftq.celery import _bootstep
+from raftq.celery import _bootstep, _broadcasts, _cluster
 from raftq.celery._routing import Binding
 
 
@@ -100,9 +102,7 @@ class WithWorker(unittest.TestCase):
         for options in ({"queue": "videos"}, {"priority": 7}, {"headers": {"x": "x" * 70_000}}):
             result = count_down.delay(1, **options)
             self.assertEqual(value(result), 1)
-            self.assertEqual(
-                self.shop.ended(result, "completed")["stdout"], b"retried as a new job"
-            )
+            self.assertIn(b"retried as a new job", self.shop.ended(result, "completed")["stdout"])
         name = unique("again")
         self.shop.send("retry_and_succeed", name)
         until(lambda: self.shop.runs(name) == 2, "the retry of a task that succeeded")
@@ -183,25 +183,56 @@ class Separate(unittest.TestCase):
 
         until(has_learned, "a new worker knows the id")
 
+    def test_worker_consumes_more_queues_than_a_raftq_worker(self):
+        shop, queues = self.start(), [f"q{number}" for number in range(_core.WORKER_QUEUES_MAX + 1)]
+        shop.worker("-P", "solo", "-Q", ",".join(queues))
+        for result in [shop.send("total", [1], queue=queue) for queue in queues]:
+            shop.ended(result, "completed")
+
+    def test_subscribers_avoid_a_silent_node(self):
+        shop = self.start()
+        silent = shop.enter_context(socket.create_server(("127.0.0.1", 0)))
+        silent.setblocking(False)
+        urls = [f"raftq://127.0.0.1:{silent.getsockname()[1]}", shop.url]
+        cluster = _cluster.Cluster(_cluster.Settings.parse(urls, {}))
+        position = _broadcasts._now(shop.enter_context(cluster.client))
+        with contextlib.suppress(BlockingIOError):  # The search for the leader may have tried it.
+            silent.accept()[0].close()
+        with mock.patch.object(_broadcasts, "WATCH_MS", 1):
+            for _ in range(20):
+                feed = _broadcasts._Feed(shop.enter_context(cluster.new_client()), "q", position)
+                self.assertEqual([*feed.poll(), *feed.poll()], [])
+        self.assertRaises(BlockingIOError, silent.accept)
+
     def test_rpc_result_backend(self):
         shop = self.start(result_backend="rpc://")
         shop.worker()
         result = shop.send("total", [5])
         self.addCleanup(shop.app.backend.result_consumer.stop)
         self.assertEqual(value(result), 5)
+        # Nothing drains the consumer of that `get` now.
+        polled = shop.send("total", [6])
+        until(polled.ready, "polling finds the result")
+
+        def states():
+            return {it["state"] for it in shop.client.workers() if it["id"].startswith("kombu")}
+
+        until(lambda: "live" not in states(), "the consumer stops")
+        self.assertEqual(value(shop.send("total", [7])), 7)
 
     def test_broadcasts_do_not_displace_finished_jobs(self):
-        shop = self.start()
+        shop = self.start(flags=["--finished-keep", 100])
         result = shop.send("total", [1])
         shop.cli("cancel", result.id)
-        with shop.app.events.default_dispatcher() as dispatcher:
-            for _ in range(60):
-                dispatcher.send("worker-heartbeat")
 
         def kept():
             return len(shop.client.list("cancelled", "celery.events"))
 
-        until(lambda: kept() == 20, "the events are purged")
+        for _ in range(2):  # Together they exceed the cluster's limit.
+            with shop.app.events.default_dispatcher() as dispatcher:
+                for _ in range(60):
+                    dispatcher.send("worker-heartbeat")
+            until(lambda: kept() == 20, "the events are purged")
         self.assertEqual(shop.job(result)["status"], "cancelled")
 
     def test_tokens_and_tls(self):
@@ -233,12 +264,26 @@ class Separate(unittest.TestCase):
         result = shop.send("count_down", 2)
         self.assertEqual((value(result), shop.ended(result, "completed")["attempt"]), (2, 3))
         self.assertTrue(shop.app.control.ping([worker.hostname], timeout=DEADLINE_S))
-        self.assertNotIn(submitter, worker.log())
+        stats = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S).stats()
+        self.assertIn("raftq://", str(stats))
+        self.assertNotIn(submitter, f"{stats} {worker.log()}")
+
+        shop.app.control.add_consumer("forbidden", destination=[worker.hostname])
+        worker.wait_for_log("cannot consume forbidden")
+        self.assertEqual(value(shop.send("total", [1])), 1)
 
         apply = [sys.executable, "-m", "raftq.celery", "apply"]
         self.assertIn("PERMISSION_DENIED", shop.run(*apply, shop.settings["url"], code=1))
         shop.run(*apply, shop.url)
         self.assertEqual(sum(bool(queue.get("retain")) for queue in shop.client.queues()), 3)
+
+    def test_connection_timeout_limits_a_publish(self):
+        shop = self.start()
+        app = shop.new_app(broker_connection_timeout=0.25)
+        shop.kill()
+        with mock.patch.object(Client, "call", autospec=True, side_effect=Client.call) as call:
+            self.assertRaises(OperationalError, app.tasks["total"].delay, [1])
+        self.assertEqual({each.args[0].timeout for each in call.call_args_list}, {0.25})
 
     def test_unreachable_cluster_is_an_operational_error(self):
         first, second = support.free_ports(2)
@@ -268,11 +313,14 @@ class Settings(unittest.TestCase):
             self.uri("raftq://a", ssl=True)
 
     def test_unsupported_celery_is_rejected(self):
-        _bootstep.check_celery()
+        check = functools.partial(_bootstep.check_celery, mock.Mock())
+        check()
         with mock.patch("celery.VERSION", (5, 5, 3)):
-            self.assertRaises(ImproperlyConfigured, _bootstep.check_celery)
-        with mock.patch.object(Request, "on_timeout", None):
-            self.assertRaisesRegex(ImproperlyConfigured, "on_timeout", _bootstep.check_celery)
+            self.assertRaises(ImproperlyConfigured, check)
+        with mock.patch.object(_bootstep, "Mingle", object):
+            self.assertRaisesRegex(ImproperlyConfigured, "lacks compatible_transports:", check)
+        with self.assertRaisesRegex(ImproperlyConfigured, "lacks on_decode_error:"):
+            _bootstep.check_celery(mock.Mock(["controller", "pool", "prefetch_multiplier"]))
 
     def test_topic_patterns(self):
         keys = ["a", "a.b", "a.b.c", "ab", "b.a", "a+"]
