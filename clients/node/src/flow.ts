@@ -40,9 +40,8 @@ export class Flow<out R> {
   }
 
   /** Submits the jobs, and returns the last one. Its `retry()` and `cancel()` apply to all. */
-  async submit(): Promise<Job<R>> {
-    const [job] = await this.#submitter.submit([this.step]);
-    return job as Job<R>;
+  submit(): Promise<Job<R>> {
+    return this.#submitter.submit([this.step]).then(([job]) => job as Job<R>);
   }
 }
 

@@ -24,6 +24,9 @@ const OPTIONAL_META = ['baggage', 'tracestate'];
 
 type Input = { value: unknown; name: string } | { from: Step | Step[] };
 
+/** By planned id. The holder of a unique key has another id. */
+type Outcomes = Map<string, Accepted>;
+
 /** Also returns the argument with the schema's defaults. */
 function encode(call: string, { schema }: Declaration, value: unknown, name: string) {
   const payload = toJson(value, call, name, { bytesMax: DATA_BYTES_MAX });
@@ -93,7 +96,9 @@ export function newCron(
   return { name, schedule, tz, missed, job };
 }
 
-function send(backend: Backend, request: Request): Promise<Accepted[]> {
+/** Adds the ids of the request's jobs to `sent`. */
+function send(backend: Backend, request: Request, sent: Set<string>): Promise<Accepted[]> {
+  for (const job of request.jobs) sent.add(job.id);
   switch (request.kind) {
     case 'submit':
       return backend.submit(request.jobs);
@@ -196,22 +201,14 @@ async function otherBatches(backend: Backend, jobs: NewJob[]) {
   return batches;
 }
 
-/** Sends one request of a plan, and returns it with its outcomes. It may have to be replaced. */
-async function sendAt(backend: Backend, plan: Plan, position: number, sent: Set<string>) {
-  for (let isAdopted = false; ; isAdopted = true) {
-    const request = plan.requests[position] as Request;
-    for (const job of request.jobs) sent.add(job.id);
-    try {
-      return { request, outcomes: await send(backend, request) };
-    } catch (error) {
-      const isConflict = error instanceof RaftqError && error.code === 'ALREADY_EXISTS';
-      if (!isConflict || error.unknown || isAdopted) throw error;
-      const chosen = request.jobs.filter((job) => !plan.generated.has(job.id));
-      const batches = await otherBatches(backend, chosen);
-      if (batches.size === 0) throw error;
-      plan.adopt(position, batches);
-    }
-  }
+/** Replaces a request that failed because its jobs exist in other batches. Rethrows otherwise. */
+async function adoptExisting(backend: Backend, plan: Plan, position: number, error: unknown) {
+  const isConflict = error instanceof RaftqError && error.code === 'ALREADY_EXISTS';
+  if (!isConflict || error.unknown) throw error;
+  const { jobs } = plan.requests[position] as Request;
+  const batches = await otherBatches(backend, jobs.filter((job) => !plan.generated.has(job.id)));
+  if (batches.size === 0) throw error;
+  plan.adopt(position, batches);
 }
 
 /** The cluster's advice names the options of the command line. */
@@ -221,23 +218,35 @@ function withOptionNames(message: string): string {
     .replace('`unique-for`', '`uniqueFor`');
 }
 
-/** Returns the outcomes by planned id. The holder of a unique key has another id. */
-async function execute(backend: Backend, plan: Plan): Promise<Map<string, Accepted>> {
-  const accepted = new Map<string, Accepted>();
+/** Adds the outcomes of one request to `accepted`, and returns the jobs that already existed. */
+function recordOutcomes(plan: Plan, position: number, outcomes: Accepted[], accepted: Outcomes) {
+  const repeated: NewJob[] = [];
+  for (const [index, job] of (plan.requests[position] as Request).jobs.entries()) {
+    const outcome = outcomes[index];
+    if (!outcome) throw new RaftqError('INTERNAL', `the response lacks job ${job.id}`);
+    const hasSameId = outcome.id === job.id;
+    // After a lost response, the retry finds the job that this submit has created.
+    const created = outcome.created || (hasSameId && plan.generated.has(job.id));
+    if (hasSameId && !created) repeated.push(job);
+    accepted.set(job.id, { id: outcome.id, created });
+  }
+  return repeated;
+}
+
+/** Sends the plan's requests. Thousands of calls can wait at once, so keep this function small. */
+async function execute(backend: Backend, plan: Plan): Promise<Outcomes> {
+  const accepted: Outcomes = new Map();
   const sent = new Set<string>();
   try {
     for (let position = 0; position < plan.requests.length; position++) {
-      const { request, outcomes } = await sendAt(backend, plan, position, sent);
-      const repeated: NewJob[] = [];
-      for (const [index, job] of request.jobs.entries()) {
-        const outcome = outcomes[index];
-        if (!outcome) throw new RaftqError('INTERNAL', `the response lacks job ${job.id}`);
-        const hasSameId = outcome.id === job.id;
-        // After a lost response, the retry finds the job that this submit has created.
-        const created = outcome.created || (hasSameId && plan.generated.has(job.id));
-        if (hasSameId && !created) repeated.push(job);
-        accepted.set(job.id, { id: outcome.id, created });
+      let outcomes;
+      try {
+        outcomes = await send(backend, plan.requests[position] as Request, sent);
+      } catch (error) {
+        await adoptExisting(backend, plan, position, error);
+        outcomes = await send(backend, plan.requests[position] as Request, sent);
       }
+      const repeated = recordOutcomes(plan, position, outcomes, accepted);
       if (repeated.length > 0) await Promise.all(repeated.map((it) => checkSameJob(backend, it)));
     }
     return accepted;
