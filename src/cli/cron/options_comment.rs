@@ -1,6 +1,7 @@
 //! Parses crontab comments such as `# options: --retries 3`. The options are merged with the
 //! existing cron's settings.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clap::Parser;
@@ -87,7 +88,7 @@ impl SpecifiedSettings {
     pub(in crate::cli) fn settings(&self, line: &Setup, known: Option<&CronView>) -> Settings {
         let kept = known.and_then(|known| known.options.as_deref()).unwrap_or(Options::NONE);
         let options = self.options.as_ref().unwrap_or(kept);
-        let stated = options.setup.as_deref().unwrap_or(Setup::NONE).for_payload();
+        let stated = options.setup.as_deref().unwrap_or(Setup::NONE).clone();
         let Setup { chdir, env, stdin, .. } = line.clone();
         let setup = Setup { chdir, env, stdin, ..stated };
         let tags = self.tags.as_ref().unwrap_or(&kept.tags).clone();
@@ -112,7 +113,8 @@ impl SpecifiedSettings {
 
 /// Formats a cron's options as JSON. Options that have their own crontab syntax are omitted.
 pub(in crate::cli) fn describe(options: &Options) -> Option<String> {
-    let setup = options.setup.as_deref().and_then(|setup| setup.for_payload().shared());
+    let whole = options.setup.as_deref().unwrap_or(Setup::NONE).clone();
+    let setup = Setup { chdir: None, env: BTreeMap::new(), stdin: None, ..whole }.shared();
     let options = Options::shared(Options { setup, ..options.clone() })?;
     serde_json::to_string(&crate::format::cron::AskedShape::from(&*options)).ok()
 }
@@ -133,4 +135,20 @@ fn split(text: &str) -> Result<Vec<String>, &'static str> {
     }
     words.extend(word);
     if quote.is_some() { Err("a quote is not closed") } else { Ok(words) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comment_keeps_its_output_files_beside_the_setup_of_its_line() {
+        let stated = SpecifiedSettings::parse("--stdout /log/out --stderr /log/err").unwrap();
+        let line = Setup { chdir: Some("/srv/app".into()), ..Setup::default() };
+        let options = stated.settings(&line, None).options.unwrap();
+        let (stdout_path, stderr_path) = (Some("/log/out".into()), Some("/log/err".into()));
+        assert_eq!(options.setup.as_deref(), Some(&Setup { stdout_path, stderr_path, ..line }));
+        let text = describe(&options).unwrap();
+        assert!(text.contains("/log/out") && !text.contains("/srv/app"), "{text}");
+    }
 }
