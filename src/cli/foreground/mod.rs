@@ -137,7 +137,7 @@ fn job_of(args: &RunArgs, session: &Session) -> Result<NewJob, Failure> {
     // Without retries, the code that asks for one is an exit code like any other.
     let try_later = u8::try_from(EXIT_TRY_LATER).unwrap_or_default();
     let is_ok = options.ok_codes.iter().flatten().any(|codes| codes.0.contains(&try_later));
-    if options.retries.is_none() && !is_ok {
+    if options.retries.is_none_or(|times| times.0 == 0) && !is_ok {
         options.final_codes.get_or_insert_default().push(ExitCodes([try_later].into()));
     }
     let options = resolve(options, true).and_then(|it| it.options()).map_err(Failure::usage)?;

@@ -202,6 +202,13 @@ fn large_binary_output_survives_a_leader_kill_in_bounded_memory() {
 }
 
 #[test]
+fn zero_retries_make_75_an_ordinary_exit_code() {
+    let cluster = Cluster::start("run no retries", 1, &[]);
+    let (code, _, stderr) = bash(&cluster, "raftq run --retries 0 -- sh -c 'exit 75'");
+    assert_eq!(code, 75, "{stderr}");
+}
+
+#[test]
 fn restart_after_output_is_not_a_success() {
     let mut cluster = Cluster::start("run restart", 3, &[]);
     let mut run =
