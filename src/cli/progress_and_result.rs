@@ -94,6 +94,12 @@ pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &m
             if let Some(path) = setup.and_then(|setup| setup.stdout_path.as_ref()) {
                 narrate(&format!("raftq: job {} has written its stdout to {path}", job.id));
             }
+            if setup.is_some_and(|setup| setup.array_size.is_some()) {
+                let (id, program) = (job.id, session.program());
+                narrate(&format!(
+                    "raftq: job {id} is an array; for its elements' results: {program} inputs {id}"
+                ));
+            }
             print_result(&job, session.json(), out)?;
             out.flush().map(|()| Exit::Ok)
         }

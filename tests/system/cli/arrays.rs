@@ -50,6 +50,8 @@ fn retry_repeats_only_the_failed_elements() {
     assert_eq!(runs(&cluster), [1, 2, 3, 3, 3, 4, 5, 6, 6, 6]);
     assert_eq!(cluster.ok(&["status", &id, &merge]), "completed\ncompleted\n");
     assert_fails(&cluster.raftq(&["dead", "retry", &id]), 1, "it is completed");
+    let stderr = String::from_utf8(cluster.raftq(&["result", &id]).stderr).unwrap();
+    assert!(stderr.contains("is an array") && stderr.contains(&format!("inputs {id}")), "{stderr}");
 }
 
 #[test]
