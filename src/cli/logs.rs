@@ -152,7 +152,8 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
     let past = job.past.iter().map(|past| (past.attempt, past.fence, past.worker.clone()));
     let mut all = past.chain(last.map(|fence| (job.attempt, fence, job.worker.clone())));
     let Some((_, fence, worker)) = all.rfind(|(number, ..)| *number == attempt) else {
-        return Err(Failure::new(Exit::NotFound, format!("job {id} has no attempt {attempt}"))
+        let text = format!("job {id} has no record of attempt {attempt}");
+        return Err(Failure::new(Exit::NotFound, text)
             .hint(format!("To list its latest attempts: {} show {id}", session.program())));
     };
     let name = worker.as_ref().map(ToString::to_string);
