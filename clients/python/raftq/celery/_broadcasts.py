@@ -37,7 +37,7 @@ RETENTION = {EVENTS: {"count": 20}, BROADCASTS: {"count": 100}, REPLIES: {"count
 WATCH = 0x1F
 WATCH_MS = 5_000
 WATCH_PAUSE_S = 0.01
-POLL_PAUSE_S = 0.25
+POLL_PAUSE_S = 0.2
 RETRY_PAUSE_S = 1.0
 NEVER_MS = 316_224_000_000  # the longest delay, ten years
 BUFFERED_BYTES_MAX = 8 << 20
@@ -177,17 +177,22 @@ class _Feed:
 
     def __init__(self, client: Client, queue: str, position: dict[str, int]) -> None:
         self._client, self._queue, self._position = client, queue, position
+        self._commit_index = 0  # as last seen
 
     def poll(self) -> Iterator[Envelope]:
-        page = self._watch()
+        before, page = self._position, self._watch()
         for event in page["events"]:
             is_new = event["change"]["what"] == "submitted"
             payload = self._payload(event["change"]["job"]) if is_new else b"[]"
             self._position = event["position"]
             yield from json.loads(payload)
         self._position = page["next"]
-        if not page["events"]:
-            self._client.status()  # Moves to the leader, in case this node is cut off.
+        is_current = self._position["index"] > self._commit_index
+        if not page["events"] and (is_current or self._position == before):
+            # A change in any queue ends a WATCH, and every worker follows the broadcasts.
+            time.sleep(POLL_PAUSE_S if self._queue == BROADCASTS else 0)
+            # This also moves to the leader, in case the node is cut off.
+            self._commit_index = self._client.status()["commit_index"]
 
     def _watch(self) -> dict[str, Any]:
         body = {"queue": self._queue, "after": self._position}

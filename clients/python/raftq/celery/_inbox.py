@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import os
 import socket
 import time
 from collections.abc import Callable
@@ -19,6 +20,7 @@ class Inbox:
     """
 
     def __init__(self) -> None:
+        self.pid = os.getpid()
         self.socket, self._writer = socket.socketpair()
         self._writer.setblocking(False)
         self._urgent: collections.deque[Action] = collections.deque()

@@ -64,7 +64,8 @@ class Transport(base.Transport):  # type: ignore[misc]
 
     @property
     def inbox(self) -> Inbox:
-        self._inbox = self._inbox or Inbox()
+        if not self._inbox or self._inbox.pid != os.getpid():  # kombu's pools survive a fork.
+            self._inbox = Inbox()
         return self._inbox
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:

@@ -130,13 +130,17 @@ class WithWorker(unittest.TestCase):
             queue = connection.SimpleQueue(unique("forked"))
             queue.put(1)
             message = queue.get(timeout=DEADLINE_S)
+            inbox = connection.transport.inbox
             if not (child := os.fork()):
+                code = 1
                 try:
                     queue.put(2)
+                    is_shared = connection.transport.inbox is inbox
                     connection.close()
+                    code = int(is_shared)
                 finally:
-                    os._exit(0)
-            os.waitpid(child, 0)
+                    os._exit(code)
+            self.assertEqual(os.waitpid(child, 0)[1], 0)
             self.assertEqual(queue.get(timeout=DEADLINE_S).payload, 2)
             self.assertEqual(queue.qsize(), 0)
             message.ack()
@@ -188,6 +192,18 @@ class Separate(unittest.TestCase):
         shop.worker("-P", "solo", "-Q", ",".join(queues))
         for result in [shop.send("total", [1], queue=queue) for queue in queues]:
             shop.ended(result, "completed")
+
+    def test_subscriber_pauses_for_other_queues_only_once_it_has_caught_up(self):
+        shop = self.start()
+        position = _broadcasts._now(shop.client)
+        feed = _broadcasts._Feed(shop.client, _broadcasts.BROADCASTS, position)
+        shop.client.submit_batch({"payload": b"", "queue": "other"} for _ in range(5000))
+        with mock.patch.object(_broadcasts, "time") as clock:
+            for _ in range(4):  # A page covers 1,024 changes.
+                self.assertEqual(list(feed.poll()), [])
+            self.assertEqual(clock.sleep.call_args_list, [mock.call(_broadcasts.POLL_PAUSE_S)])
+            self.assertEqual(list(feed.poll()), [])
+            self.assertEqual(clock.sleep.call_count, 2)
 
     def test_subscribers_avoid_a_silent_node(self):
         shop = self.start()
