@@ -22,6 +22,10 @@ pub const LINGER_GRACE: Duration = Duration::from_secs(1);
 /// Interval between checks for live processes and for kill orders.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A longer interval counts only this much. The host was probably paused, so the leftover processes
+/// could not use the time either.
+const COUNTED_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
 /// Maximum number of processes listed in the message. The message only counts the remaining
 /// processes.
 const NAMED_MAX: usize = 8;
@@ -60,6 +64,24 @@ impl Ended {
     }
 }
 
+/// Measures how long the leftover processes have been able to run.
+struct Stopwatch {
+    elapsed: Duration,
+    read_at: Moment,
+}
+
+impl Stopwatch {
+    fn start(now: Moment) -> Self {
+        Self { elapsed: Duration::ZERO, read_at: now }
+    }
+
+    fn read(&mut self, now: Moment) -> Duration {
+        self.elapsed += now.since(self.read_at).min(COUNTED_INTERVAL_MAX);
+        self.read_at = now;
+        self.elapsed
+    }
+}
+
 /// Collects output from a command's leftover processes until they exit or have to be killed. The
 /// command's first process must have exited without being reaped yet. Returns the processes that
 /// had to be stopped. A running step gets `kill_after`, if that is longer than [`LINGER`].
@@ -70,7 +92,7 @@ pub(super) fn end_leftovers(
     table: &Shared,
 ) -> Ended {
     let (mut ended, mut asked) = (Ended::default(), BTreeSet::new());
-    let (ask_at, steps_end) = (Moment::now().after(LINGER), Moment::now().after(kill_after));
+    let mut stopwatch = Stopwatch::start(Moment::now());
     loop {
         let left = table.leftover_roots(fence);
         let Some(first) = left.first().copied() else { return ended };
@@ -92,8 +114,10 @@ pub(super) fn end_leftovers(
                 living = Ended::living(&left);
                 next_check_at = now.after(POLL_INTERVAL);
             }
-            let awaits_step = || now < steps_end && steps::is_running(&table.leftover_roots(fence));
-            if urgency == Urgency::None && ask_at <= now && !awaits_step() {
+            let elapsed = stopwatch.read(now);
+            let awaits_step =
+                || elapsed < kill_after && steps::is_running(&table.leftover_roots(fence));
+            if urgency == Urgency::None && LINGER <= elapsed && !awaits_step() {
                 table.lock().ask(fence, now.after(LINGER_GRACE));
             }
         }
@@ -110,6 +134,19 @@ pub(super) fn end_leftovers(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pause_does_not_use_up_the_time_to_finish() {
+        let mut now = Moment(0);
+        let mut stopwatch = Stopwatch::start(now);
+        let mut read_after = |interval| {
+            now = now.after(interval);
+            stopwatch.read(now)
+        };
+        assert_eq!(read_after(POLL_INTERVAL), POLL_INTERVAL);
+        assert_eq!(read_after(12 * LINGER), POLL_INTERVAL + COUNTED_INTERVAL_MAX);
+        assert_eq!(read_after(POLL_INTERVAL), 2 * POLL_INTERVAL + COUNTED_INTERVAL_MAX);
+    }
 
     #[test]
     fn long_process_list_is_truncated() {
