@@ -141,6 +141,9 @@ def check_repeat(attempt: Attempt, verdict: Verdict) -> None:
     # Another node that is away may have been the leader, or its majority.
     away = [it for it in attempt.faults if it.worker.startswith("node-") and not it.name.endswith(("guard", "command"))]
     lease_ends = [it.began + LEASE_LEFT_S for it in away if attempt.may_have_ended_of(it)]
+    # A command that ignores SIGTERM outlives the fault in which its lease expired.
+    terms = [it.at for it in attempt.signs if it.what == "term"]
+    lease_ends += [at for at in terms if any(it.began + LEASE_LEFT_S <= at <= it.ended + REACTION_S for it in own + away)]
     if any(attempt.may_have_ended_of(it) for it in own) or (attempt.was_lost() and not cuts):
         verdict.excused["unheard"] += 1
     elif any(finished > it - REACTION_S for it in cuts[-1:] + lease_ends):

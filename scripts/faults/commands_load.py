@@ -41,7 +41,7 @@ work() {{
 finish() {{ echo "out $RAFTQ_FENCE end" && sign end; }}
 sign begin
 case $kind in
-stubborn) trap '' TERM ;;
+stubborn) trap 'sign term' TERM ;;
 daemon) while [ -d /proc/{os.getpid()} ]; do live child; done & ;;
 child)
     # The child is silent until the shell has ended, which closes the pipe between them, and then prints the rest.

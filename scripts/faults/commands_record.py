@@ -19,7 +19,7 @@ class Sign:
     """A line that a command appended to the file of its job: the order of these lines needs no clock."""
 
     fence: int
-    what: str  # "begin", "shell" or "child" (who lives), "end" (all is printed)
+    what: str  # "begin", "shell" or "child" (who lives), "term" (it ignores a SIGTERM), "end" (all is printed)
     at: float
     pid: int
 

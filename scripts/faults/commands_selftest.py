@@ -51,6 +51,12 @@ def cases() -> Iterator[tuple[Record, str]]:
     yield story(KILL, sign=(1, "end", 11)), "unheard"
     yield story(replace(KILL, worker="node-3"), sign=(1, "end", 11.5)), "ran again"
     yield story(replace(KILL, worker="node-3"), sign=(1, "end", 12.5)), "late"
+    outage = Fault("freeze-all", "node-3", began=10, ended=12)
+    for terms, expected in (([], "ran again"), ([11.0], "ran again"), ([11.9], "late"), ([13.0], "ran again")):
+        stubborn = story(outage, sign=(1, "end", 13.9))
+        signs = stubborn.jobs["a"].signs
+        signs[1:1] = [Sign(1, "term", at, 0) for at in terms] + [Sign(1, "shell", 13.8, 0)]
+        yield stubborn, expected
     yield story(KILL, error="was lost"), ""
     yield story(error="was lost"), "slow"
     yield story(STOP, error="was lost"), "charged"
