@@ -127,8 +127,13 @@ class Problems(unittest.TestCase):
     def test_task_that_kills_its_process_does_not_loop(self):
         shop = self.start(worker_lost_wait=0.1)
         worker = shop.worker()
+        cases = [("crash", 1), ("crash_late", 3)]
+        if celery.VERSION >= (5, 7):
+            cases.append(("leave_late", 3))
+        else:  # Celery 5.6 neither requeues after a SystemExit, nor can it store that exception.
+            self.assertEqual(shop.ended(shop.send("leave_late", "exit"), "failed")["attempt"], 1)
         # When processes die, prefork itself can run one delivery twice, so count the deliveries.
-        for task, deliveries in (("crash", 1), ("crash_late", 3), ("leave_late", 3)):
+        for task, deliveries in cases:
             result = shop.send(task, task)
             job = shop.ended(result, "failed")
             self.assertIn("WorkerLostError", job["error"])
