@@ -206,8 +206,9 @@ def full_follower(binary: str) -> None:
         require(cluster.call("cluster", "may-stop", other).returncode == 5, "may-stop says no")
         submit_payloads(cluster, "big", 50)
         require_commands_run(cluster)
-        first = ("--addrs", f"10.68.0.{follower}:7101,10.68.0.{other}:7101", "--timeout", "3s")
-        require(cluster.call(*first, "list").returncode == 0, "reads avoid the full node")
+        full_first = [f"10.68.0.{node}:7101" for node in (follower, other)]
+        listed = cluster.call("--timeout", "3s", "list", at=full_first)
+        require(listed.returncode == 0, "reads avoid the full node")
         require(not cluster.exited(), "no node has exited")
         (cluster.disk(follower) / "other").unlink()
         until("the follower catches up", 30, lambda: not cluster.status()["findings"])
