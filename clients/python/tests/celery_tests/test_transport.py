@@ -5,6 +5,8 @@ import functools
 import os
 import socket
 import sys
+import threading
+import time
 import unittest
 from unittest import mock
 
@@ -17,6 +19,20 @@ from kombu.exceptions import OperationalError
 from raftq import Client, _core
 from raftq.celery import _bootstep, _broadcasts, _cluster
 from raftq.celery._routing import Binding
+
+
+@contextlib.contextmanager
+def recorded_calls(owner, name):
+    """Yields the arguments of this thread's calls. Those of earlier tests may still be running."""
+    calls, original, thread = [], getattr(owner, name), threading.current_thread()
+
+    def record(*args, **options):
+        if threading.current_thread() is thread:
+            calls.append(args)
+        return original(*args, **options)
+
+    with mock.patch.object(owner, name, record):
+        yield calls
 
 
 class WithWorker(unittest.TestCase):
@@ -198,12 +214,13 @@ class Separate(unittest.TestCase):
         position = _broadcasts._now(shop.client)
         feed = _broadcasts._Feed(shop.client, _broadcasts.BROADCASTS, position)
         shop.client.submit_batch({"payload": b"", "queue": "other"} for _ in range(5000))
-        with mock.patch.object(_broadcasts, "time") as clock:
+        pause = (_broadcasts.POLL_PAUSE_S,)
+        with recorded_calls(time, "sleep") as sleeps:
             for _ in range(4):  # A page covers 1,024 changes.
                 self.assertEqual(list(feed.poll()), [])
-            self.assertEqual(clock.sleep.call_args_list, [mock.call(_broadcasts.POLL_PAUSE_S)])
+            self.assertEqual(sleeps.count(pause), 1)
             self.assertEqual(list(feed.poll()), [])
-            self.assertEqual(clock.sleep.call_count, 2)
+            self.assertEqual(sleeps.count(pause), 2)
 
     def test_subscribers_avoid_a_silent_node(self):
         shop = self.start()
@@ -297,9 +314,9 @@ class Separate(unittest.TestCase):
         shop = self.start()
         app = shop.new_app(broker_connection_timeout=0.25)
         shop.kill()
-        with mock.patch.object(Client, "call", autospec=True, side_effect=Client.call) as call:
+        with recorded_calls(Client, "call") as calls:
             self.assertRaises(OperationalError, app.tasks["total"].delay, [1])
-        self.assertEqual({each.args[0].timeout for each in call.call_args_list}, {0.25})
+        self.assertEqual({client.timeout for client, *_ in calls}, {0.25})
 
     def test_unreachable_cluster_is_an_operational_error(self):
         first, second = support.free_ports(2)
