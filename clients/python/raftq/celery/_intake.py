@@ -35,7 +35,7 @@ class Delivery:
         self.is_cancelled = self.is_settled = False
         # Called from another thread if the job is cancelled after `begin`.
         self.on_cancel: Callable[[], object] = bool
-        # Replaces the release of a task that has begun.
+        # If set, `release` sends this report instead of requeuing the job.
         self.if_interrupted: Report | None = None
 
     def begin(self) -> bool:
