@@ -22,6 +22,7 @@ from ._channel import Channel
 from ._consumer import JobConsumer
 from ._history import StartRecorder
 from ._intake import Delivery
+from ._messages import valid_name
 from ._requests import METHODS, Execution, Host
 
 OLDEST_CELERY, NEWEST_CELERY = (5, 6), (5, 7)
@@ -41,7 +42,13 @@ def check_celery(consumer: Any) -> None:
         Mingle: ("compatible_transports",),
         BasePool: ("is_green", "num_processes"),
         ApplyResult(Future()): ("f",),
-        consumer: ("controller", "on_decode_error", "pool", "prefetch_multiplier"),
+        consumer: (
+            "cancel_task_queue",
+            "controller",
+            "on_decode_error",
+            "pool",
+            "prefetch_multiplier",
+        ),
     }
     missing = [name for owner, names in used.items() for name in names if not hasattr(owner, name)]
     version = tuple(celery.VERSION[:2])
@@ -95,6 +102,7 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         self._is_started = True
         self._host = Host(consumer.pool, self._recorder, self._free_process, self._interrupt)
         channel.jobs.hostname = consumer.hostname
+        channel.jobs.on_forbidden = self._cancel_queue
         channel.slots_for = functools.partial(_slots, consumer)
         channel.basic_qos()
         channel.settle = self._settle
@@ -120,6 +128,19 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         self._recorder.close()
         for signal, receiver in self._receivers.items():
             signal.disconnect(receiver)
+
+    def info(self, consumer: Any) -> dict[str, Any]:
+        """Replaces the `broker` of `inspect stats`, whose URLs contain the token."""
+        broker = consumer.conninfo.info()
+        urls = [f"raftq://{addr}" for addr in consumer.conninfo.transport.settings.addrs]
+        broker.pop("password", None)
+        return {"broker": {**broker, "hostname": urls[0], "alternates": urls}}
+
+    def _cancel_queue(self, name: str) -> None:
+        """Celery has to forget the queue too, or it would consume it again when it reconnects."""
+        for queue in self._consumer.task_consumer.queues:
+            if valid_name(queue.name) == name:
+                self._consumer.cancel_task_queue(queue.name)
 
     def _delivery(self, properties: dict[str, Any] | None) -> Delivery | None:
         return self._deliveries.get((properties or {}).get("delivery_tag", ""))

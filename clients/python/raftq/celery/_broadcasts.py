@@ -38,6 +38,8 @@ WATCH = 0x1F
 WATCH_MS = 5_000
 WATCH_PAUSE_S = 0.01
 POLL_PAUSE_S = 0.2
+# How long a subscriber polls after a node had no room for another waiting watcher.
+POLLING_S = 300.0
 RETRY_PAUSE_S = 1.0
 NEVER_MS = 316_224_000_000  # the longest delay, ten years
 BUFFERED_BYTES_MAX = 8 << 20
@@ -65,8 +67,6 @@ class Broadcaster:
 
     def publish(self, queue: str, envelope: Envelope) -> None:
         message = encode(envelope)
-        if queue == REPLIES and (token := self._cluster.settings.token):
-            message = message.replace(token.encode(), b"**")  # `inspect stats` quotes the URL.
         check_size(b"[%b]" % message)
         if queue != EVENTS or not self.buffers_events:
             self._submit(queue, [message])
@@ -178,6 +178,7 @@ class _Feed:
     def __init__(self, client: Client, queue: str, position: dict[str, int]) -> None:
         self._client, self._queue, self._position = client, queue, position
         self._commit_index = 0  # as last seen
+        self._polls_until = 0.0
 
     def poll(self) -> Iterator[Envelope]:
         before, page = self._position, self._watch()
@@ -197,10 +198,13 @@ class _Feed:
     def _watch(self) -> dict[str, Any]:
         body = {"queue": self._queue, "after": self._position}
         try:
+            if time.monotonic() < self._polls_until:
+                time.sleep(POLL_PAUSE_S)
+                return self._client.call(WATCH, body)
             return self._client.call(WATCH, {**body, "wait_ms": WATCH_MS}, RETRY_PAUSE_S * 3)
         except RaftqError as error:
-            if error.code == RESOURCE_EXHAUSTED:  # The node has too many waiting watchers.
-                time.sleep(POLL_PAUSE_S)
+            if error.code == RESOURCE_EXHAUSTED:
+                self._polls_until = time.monotonic() + POLLING_S
                 return self._client.call(WATCH, body)
             if error.code != FAILED_PRECONDITION:
                 raise

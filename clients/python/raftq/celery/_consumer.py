@@ -41,6 +41,8 @@ class JobConsumer:
         self.hostname: str | None = None
         # Set for the replies of the `rpc://` backend, which drains only while a caller waits.
         self.is_intermittent = False
+        # Stops consuming an added queue that the token does not permit.
+        self.on_forbidden: Callable[[str], None] = self.remove
         self._slots = DEFAULT_SLOTS
         self._callbacks: dict[str, Callback] = {}  # by queue
         self._current: list[Intake] = []
@@ -131,7 +133,7 @@ class JobConsumer:
             intake = Intake(self._cluster, self.hostname, some, slots, self._receive, self._on_exit)
             self._current.append(intake)
             self._intakes.add(intake)
-            if self.is_intermittent:
+            if self.is_intermittent and not self.hostname:
                 in_background(self._suspend_when_undrained, intake)
 
     def _suspend_when_undrained(self, intake: Intake) -> None:
@@ -177,8 +179,9 @@ class JobConsumer:
             if not (error.code == PERMISSION_DENIED and self._permitted and added):
                 raise rejection(error) from error
             # One mistyped `add_consumer` must not stop every worker.
-            log.error("cannot consume %s: %s", ", ".join(sorted(added)), error)
-            for queue in added:
-                self.remove(queue)
+            named = added & set(str(error).split()[-1:])  # The error ends with the queue.
+            for queue in sorted(named or added):
+                log.error("cannot consume %s: %s", queue, error)
+                self.on_forbidden(queue)
 
         self._inbox.put(end_consumer, is_urgent=True)

@@ -152,7 +152,7 @@ class Execution:
             original(*args, **kwargs)
         except BaseException:
             if self._is_killed_greenlet:  # The result backend may have failed after the kill.
-                self._delivery.release()
+                self._delivery.finish(Report(error="revoked", final=True))
             raise
 
     def cancel(self, original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
@@ -162,10 +162,12 @@ class Execution:
         """
         if not self._request.task.acks_late:
             self._delivery.if_interrupted = Report(error="stopped by a cold shutdown", final=True)
-        self._is_shut_down = self._is_prefork
-        self.terminate(original, *args, **kwargs)
-        if self._is_killed_greenlet:
-            self._delivery.release()
+        self._is_shut_down, self._is_killed_greenlet = self._is_prefork, self._pool.is_green
+        try:
+            original(*args, **kwargs)
+        finally:
+            if self._is_killed_greenlet:
+                self._delivery.release()
 
     def send_event(self, original: Callable[..., Any], type: str, **fields: Any) -> None:
         self._verdict = type

@@ -9,6 +9,10 @@ from celery.exceptions import TimeLimitExceeded
 from celery_support import DEADLINE_S, Shop, unique, until, value
 
 
+def wait_until_active(inspect):
+    until(lambda: any(inspect.active().values()), "the task is active")
+
+
 class EveryPool:
     flags = ()
 
@@ -101,7 +105,7 @@ class StoppingPool(EveryPool):
     def test_terminate_cancels_the_job(self):
         result = self.shop.begin("hold_late")
         inspect = self.shop.app.control.inspect([self.worker.hostname], timeout=DEADLINE_S)
-        until(lambda: inspect.active()[self.worker.hostname], "the task is active")
+        wait_until_active(inspect)
         result.revoke(terminate=True)
         self.shop.ended(result, "cancelled")
         self.shop.ended(self.shop.send("total", [1]), "completed")  # Reports keep their order.
@@ -111,6 +115,23 @@ class StoppingPool(EveryPool):
         result = self.shop.send("hold", unique("slow"), time_limit=0.2)
         self.assertIn("TimeLimitExceeded", self.shop.ended(result, "failed")["error"])
         self.assertRaises(TimeLimitExceeded, value, result)
+
+
+class BrokenBackend(unittest.TestCase):
+    def test_terminated_task_is_not_requeued(self):
+        for pool in ("gevent", "prefork"):
+            with self.subTest(pool), Shop() as shop:
+                results = shop.folder / "results"
+                results.mkdir()
+                worker = shop.worker("-P", pool, settings={"result_backend": f"file://{results}"})
+                result = shop.begin("hold_late")
+                inspect = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S)
+                wait_until_active(inspect)
+                results.rmdir()
+                result.revoke(terminate=True)
+                self.assertEqual(shop.ended(result, "failed")["attempt"], 1)
+                self.assertTrue(inspect.ping())
+                self.assertEqual(shop.runs(result.gate), 1)
 
 
 class Prefork(StoppingPool, unittest.TestCase):

@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import os
+import signal
 import socket
 import sys
 import threading
@@ -17,7 +18,7 @@ from celery.utils import worker_direct
 from celery_support import DEADLINE_S, Shop, support, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
-from raftq.celery import _bootstep, _broadcasts, _cluster
+from raftq.celery import _bootstep, _broadcasts, _cluster, _consumer
 from raftq.celery._routing import Binding
 
 
@@ -222,6 +223,24 @@ class Separate(unittest.TestCase):
             self.assertEqual(list(feed.poll()), [])
             self.assertEqual(sleeps.count(pause), 2)
 
+    def test_subscriber_polls_after_the_node_had_no_room_to_wait(self):
+        shop = self.start()
+        feed = _broadcasts._Feed(shop.client, _broadcasts.EVENTS, _broadcasts._now(shop.client))
+        call, waits = Client.call, []
+
+        def reject_waits(client, kind, body, *args):
+            if kind == _broadcasts.WATCH and "wait_ms" in body:
+                waits.append(body)
+                raise _core.RaftqError("full", _core.RESOURCE_EXHAUSTED, "RESOURCE_EXHAUSTED")
+            return call(client, kind, body, *args)
+
+        with mock.patch.object(shop.client, "call", functools.partial(reject_waits, shop.client)):
+            self.assertEqual([*feed.poll(), *feed.poll()], [])
+            with shop.app.events.default_dispatcher() as dispatcher:
+                dispatcher.send("worker-heartbeat")
+            self.assertEqual(len(list(feed.poll())), 1)
+        self.assertEqual(len(waits), 1)
+
     def test_subscribers_avoid_a_silent_node(self):
         shop = self.start()
         silent = shop.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -253,6 +272,18 @@ class Separate(unittest.TestCase):
         until(lambda: "live" not in states(), "the consumer stops")
         self.assertEqual(value(shop.send("total", [7])), 7)
 
+    def test_worker_of_a_temporary_queue_keeps_a_task_that_blocks_its_loop(self):
+        shop = self.start()
+        worker = shop.worker("-P", "solo")
+        options = {"destination": [worker.hostname], "reply": True, "timeout": DEADLINE_S}
+        shop.app.control.add_consumer("t", options={"no_ack": True, "auto_delete": True}, **options)
+        self.assertEqual(value(shop.send("total", [1], queue="t")), 1)
+        result = shop.begin("hold_late")
+        time.sleep(4 * _consumer.UNDRAINED_S)
+        shop.open(result.gate)
+        self.assertEqual(shop.ended(result, "completed")["attempt"], 1)
+        self.assertEqual(shop.runs(result.gate), 1)
+
     def test_broadcasts_do_not_displace_finished_jobs(self):
         shop = self.start(flags=["--finished-keep", 100])
         result = shop.send("total", [1])
@@ -274,7 +305,8 @@ class Separate(unittest.TestCase):
         shop.cli("cert", "init", tls, "--peers", f"1={shop.addr(1)}")
         for installed in (shop.folder / "raftq").iterdir():  # They would make every child an admin.
             installed.unlink()
-        admin, submitter = shop.token("admin"), shop.token("submitter", "celery", "celery.*")
+        admin = shop.token("admin")
+        submitter = shop.token("submitter", "celery", "celery.*", "extra", "not_*")
         shop.env.update(RAFTQ_TOKEN=admin, RAFTQ_CA=str(tls / "ca.crt"))
         shop.flags = ["--tls", tls, "--require-token"]
         shop.kill()
@@ -285,7 +317,7 @@ class Separate(unittest.TestCase):
             shop.send("total", [1])
 
         shop.settings.update(task_queues=None)
-        env = {"RAFTQ_TOKEN": shop.token("worker", "celery")}
+        env = {"RAFTQ_TOKEN": shop.token("worker", "celery", "extra")}
         lacking = shop.spawn_celery("lacking", "worker", "-P", "solo", **env)
         self.assertEqual(lacking.exit_code(), 1)
         self.assertIn("a submitter's token in the broker URL", lacking.log())
@@ -297,18 +329,37 @@ class Separate(unittest.TestCase):
         result = shop.send("count_down", 2)
         self.assertEqual((value(result), shop.ended(result, "completed")["attempt"]), (2, 3))
         self.assertTrue(shop.app.control.ping([worker.hostname], timeout=DEADLINE_S))
-        stats = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S).stats()
-        self.assertIn("raftq://", str(stats))
-        self.assertNotIn(submitter, f"{stats} {worker.log()}")
+        self.assertNotIn(submitter, worker.log())
 
-        shop.app.control.add_consumer("forbidden", destination=[worker.hostname])
-        worker.wait_for_log("cannot consume forbidden")
-        self.assertEqual(value(shop.send("total", [1])), 1)
+        # A stopped worker gets both commands at once.
+        os.kill(worker.pid, signal.SIGSTOP)
+        for queue in ("extra", "not permitted"):
+            shop.app.control.add_consumer(queue, destination=[worker.hostname])
+        os.kill(worker.pid, signal.SIGCONT)
+        worker.wait_for_log("cannot consume not_permitted")
+        for queue in ("celery", "extra"):
+            self.assertEqual(value(shop.send("total", [1], queue=queue)), 1)
+        active = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S).active_queues()
+        self.assertEqual([it["name"] for it in active[worker.hostname]], ["celery", "extra"])
 
         apply = [sys.executable, "-m", "raftq.celery", "apply"]
         self.assertIn("PERMISSION_DENIED", shop.run(*apply, shop.settings["url"], code=1))
         shop.run(*apply, shop.url)
         self.assertEqual(sum(bool(queue.get("retain")) for queue in shop.client.queues()), 3)
+
+    def test_replies_omit_the_token(self):
+        shop = self.start(accept_content=["json", "msgpack", "pickle"])
+        token = shop.token("submitter")
+        for serializer in ("json", "msgpack", "pickle"):
+            url = f"raftq://:{token}@{shop.addr(1)}"
+            settings = {"url": f"{url};{url}", "task_serializer": serializer}
+            worker = shop.worker("-P", "solo", settings=settings)
+            inspect = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S)
+            for command in (inspect.stats, inspect.conf, inspect.report):
+                with self.subTest(serializer=serializer, command=command.__name__):
+                    reply = str(command()[worker.hostname])
+                    self.assertIn("raftq", reply)
+                    self.assertNotIn(token, reply)
 
     def test_connection_timeout_limits_a_publish(self):
         shop = self.start()
