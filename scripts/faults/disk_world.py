@@ -140,7 +140,8 @@ class Cluster(kit.Cluster):
     def settle(self, tend=lambda: None):
         """Submits until the digests of all nodes are taken at one index above all that is there now. Calls `tend`
         at every look."""
-        floor = int(self.wait_whole(tend)["commit_index"])
+        # The leader may still show an earlier digest of a node that has just been killed.
+        floor = int(self.wait_whole(tend)["commit_index"]) + 1
 
         def same():
             tend()
