@@ -42,13 +42,7 @@ def check_celery(consumer: Any) -> None:
         Mingle: ("compatible_transports",),
         BasePool: ("is_green", "num_processes"),
         ApplyResult(Future()): ("f",),
-        consumer: (
-            "cancel_task_queue",
-            "controller",
-            "on_decode_error",
-            "pool",
-            "prefetch_multiplier",
-        ),
+        consumer: ("controller", "on_decode_error", "pool", "prefetch_multiplier"),
     }
     missing = [name for owner, names in used.items() for name in names if not hasattr(owner, name)]
     version = tuple(celery.VERSION[:2])

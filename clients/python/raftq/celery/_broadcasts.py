@@ -69,7 +69,12 @@ class Broadcaster:
         message = encode(envelope)
         check_size(b"[%b]" % message)
         if queue != EVENTS or not self.buffers_events:
-            self._submit(queue, [message])
+            try:
+                self._submit(queue, [message])
+            except RaftqError as error:
+                if not error.is_final():  # kombu repeats a command silently, and without a limit.
+                    _warn(f"celery publish {queue}", f"cannot publish to queue {queue}: {error}")
+                raise
             return
         with self._lock:
             self._events.append(message)

@@ -63,7 +63,7 @@ def _parse_url(url: str) -> tuple[str, str]:
             return f"{host}:{parts.port or DEFAULT_PORT}", unquote(parts.password or "")
     raise ValueError(
         "invalid broker URL: expected raftq://HOST:PORT or raftq://:TOKEN@HOST:PORT, "
-        "with `;` between the URLs of several nodes"
+        "with `;` between the URLs of several nodes. For another broker, remove broker_transport"
     )
 
 

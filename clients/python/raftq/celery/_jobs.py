@@ -8,9 +8,11 @@ from typing import Any
 
 from .._core import (
     ALREADY_EXISTS,
+    JOB_BYTES_MAX,
     LIST_JOBS_MAX,
     NOT_FOUND,
     SUBMIT_JOB,
+    TRY_SECONDS,
     RaftqError,
     Refused,
     submit_body,
@@ -23,6 +25,8 @@ PRIORITY_MAX = 9
 # How often a job is retried after it has lost its process. Every other failure is final.
 CRASH_RETRIES = 2
 META_CHARS_MAX = 160
+# How long a node waits for the rest of a frame.
+UPLOAD_MAX_S = 30.0
 
 
 def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
@@ -33,7 +37,7 @@ def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
     spare_id = hashed_id(envelope["properties"]["raftq_nonce"], queue)
 
     def submit_spare() -> None:
-        cluster.client.call(SUBMIT_JOB, submit_body(spare_id, queue, None, payload, options))
+        _upload(cluster, submit_body(spare_id, queue, None, payload, options))
 
     if _retries.save(cluster, queue, envelope, fields, payload, submit_spare):
         return
@@ -64,7 +68,7 @@ def _options(cluster: Cluster, envelope: Envelope, fields: dict[str, Any]) -> di
 def _submit(cluster: Cluster, body: dict[str, Any]) -> bool:
     """Returns False if the id belongs to another message. Celery allows an id to be reused."""
     try:
-        if cluster.client.call(SUBMIT_JOB, body)["created"]:
+        if _upload(cluster, body)["created"]:
             return True
         # The cluster also remembers the id of a purged job for a while, without its payload.
         return bool(cluster.client.get(body["id"])["body"] == body["body"])
@@ -72,6 +76,12 @@ def _submit(cluster: Cluster, body: dict[str, Any]) -> bool:
         if error.code in (ALREADY_EXISTS, NOT_FOUND):
             return False
         raise
+
+
+def _upload(cluster: Cluster, body: dict[str, Any]) -> dict[str, Any]:
+    """Gives a large message more time, since a try that times out starts it again."""
+    client, extra_s = cluster.client, UPLOAD_MAX_S * len(body["body"]["payload"]) / JOB_BYTES_MAX
+    return client.call(SUBMIT_JOB, body, client.timeout + extra_s, TRY_SECONDS + extra_s)
 
 
 def counts(cluster: Cluster, queue: str) -> tuple[int, int]:

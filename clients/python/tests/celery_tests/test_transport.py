@@ -369,6 +369,29 @@ class Separate(unittest.TestCase):
             self.assertRaises(OperationalError, app.tasks["total"].delay, [1])
         self.assertEqual({client.timeout for client, *_ in calls}, {0.25})
 
+    def test_large_message_gets_time_for_a_slow_link(self):
+        shop = self.start()
+        shop.send("total", [1])
+        write, seconds_left = _core.Connection._write, []
+
+        def record_time_left(connection, data, deadline):
+            if len(data) > 900_000:
+                seconds_left.append(deadline - time.monotonic())
+            write(connection, data, deadline)
+
+        task = shop.new_app(broker_connection_timeout=4).tasks["note"]
+        with mock.patch.object(_core.Connection, "_write", record_time_left):
+            task.delay("x" * 1_000_000)
+        self.assertGreater(seconds_left[0], 20)
+
+    def test_command_that_kombu_will_repeat_logs_a_warning(self):
+        shop = self.start()
+        full = _core.RaftqError("the disk is full", _core.RESOURCE_EXHAUSTED, "RESOURCE_EXHAUSTED")
+        with mock.patch.object(_broadcasts.Broadcaster, "_submit", side_effect=[full, None]):
+            with self.assertLogs("raftq", "WARNING") as logs:
+                shop.app.control.enable_events()
+        self.assertIn("the disk is full", logs.output[0])
+
     def test_unreachable_cluster_is_an_operational_error(self):
         first, second = support.free_ports(2)
         url = f"raftq://127.0.0.1:{first};raftq://127.0.0.1:{second}"
