@@ -316,6 +316,14 @@ def slow_backup(binary: str) -> None:
         require(cluster.accepts(), "jobs are accepted")
 
 
+def show_leader_changes(cluster: Cluster) -> None:
+    """Prints them at once, because they will have left the logs' tails when the soak fails."""
+    for node in cluster.ids:
+        lines = cluster.log(f"node-{node}").splitlines()
+        for line in [it for it in lines if " lead" in it or "the link to" in it][-10:]:
+            print(f"  node-{node}.log: {line}", flush=True)
+
+
 def false_alarms(cluster: Cluster, seconds: float) -> list[str]:
     """Waits, and returns every problem and election meanwhile that a full disk does not explain.
 
@@ -337,6 +345,7 @@ def false_alarms(cluster: Cluster, seconds: float) -> list[str]:
             term, before, planned = status["term"], planned, handovers()
             if planned == before:
                 found.append(f"an election in term {term}")
+                show_leader_changes(cluster)
         for alarm in found:
             print(f"  {datetime.now(timezone.utc):%T}: {alarm}", flush=True)
         alarms += found
