@@ -318,9 +318,10 @@ def slow_backup(binary: str) -> None:
 
 def show_leader_changes(cluster: Cluster) -> None:
     """Prints them at once, because they will have left the logs' tails when the soak fails."""
+    topics = ("in term", "leadership", "the link to")
     for node in cluster.ids:
         lines = cluster.log(f"node-{node}").splitlines()
-        for line in [it for it in lines if " lead" in it or "the link to" in it][-10:]:
+        for line in [it for it in lines if any(topic in it for topic in topics)][-10:]:
             print(f"  node-{node}.log: {line}", flush=True)
 
 
