@@ -387,10 +387,11 @@ class Separate(unittest.TestCase):
     def test_command_that_kombu_will_repeat_logs_a_warning(self):
         shop = self.start()
         full = _core.RaftqError("the disk is full", _core.RESOURCE_EXHAUSTED, "RESOURCE_EXHAUSTED")
+        shop.enter_context(mock.patch.dict(_core._frames._warned, clear=True))
         with mock.patch.object(_broadcasts.Broadcaster, "_submit", side_effect=[full, None]):
             with self.assertLogs("raftq", "WARNING") as logs:
                 shop.app.control.enable_events()
-        self.assertIn("the disk is full", logs.output[0])
+        self.assertIn("the disk is full", str(logs.output))
 
     def test_unreachable_cluster_is_an_operational_error(self):
         first, second = support.free_ports(2)
