@@ -66,6 +66,8 @@ class Broadcaster:
         self._listeners: dict[str, set[Listener]] = {}  # of each queue that a thread follows
 
     def publish(self, queue: str, envelope: Envelope) -> None:
+        if queue == REPLIES and (token := self._cluster.settings.token):
+            envelope = {**envelope, "body": _masked(envelope["body"], token)}
         message = encode(envelope)
         check_size(b"[%b]" % message)
         if queue != EVENTS or not self.buffers_events:
@@ -170,6 +172,14 @@ class Broadcaster:
             if not self._listeners[queue]:
                 del self._listeners[queue]
             return queue in self._listeners
+
+
+def _masked(body: str | bytes, token: str) -> str | bytes:
+    """Hides the token in the URLs that `inspect conf` quotes. msgpack and pickle store lengths."""
+    secret, mask = f":{token}@", f":{'*' * len(token.encode())}@"
+    if isinstance(body, str):
+        return body.replace(secret, mask)
+    return bytes(body).replace(secret.encode(), mask.encode())
 
 
 def _now(client: Client) -> dict[str, int]:

@@ -352,7 +352,8 @@ class Separate(unittest.TestCase):
         token = shop.token("submitter")
         for serializer in ("json", "msgpack", "pickle"):
             url = f"raftq://:{token}@{shop.addr(1)}"
-            settings = {"url": f"{url};{url}", "task_serializer": serializer}
+            # Celery censors only the settings that it knows by name.
+            settings = {"url": f"{url};{url}", "task_serializer": serializer, "queue_url": url}
             worker = shop.worker("-P", "solo", settings=settings)
             inspect = shop.app.control.inspect([worker.hostname], timeout=DEADLINE_S)
             for command in (inspect.stats, inspect.conf, inspect.report):
