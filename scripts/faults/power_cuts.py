@@ -301,16 +301,20 @@ class Run:
 def live_one_cluster(options, progress):
     """Makes a cluster, cuts its power some times, and leaves nothing of it behind unless a promise was broken."""
     folder = tempfile.mkdtemp(prefix="raftq-power-cuts-")
-    run = Run(options, folder, progress)
+    run, is_interrupted = Run(options, folder, progress), False
     try:
         run.go()
     except (Lost, subprocess.CalledProcessError) as broken:
         for log in sorted(Path(folder).glob("node*.log")):
             say(f"--- {log}\n" + log.read_text(errors="replace")[-1500:])
         die(1, f"power_cuts.py: BROKEN at cut {progress.get('cuts') + 1}: {broken}\nDisks and logs are kept in {folder}")
+    except KeyboardInterrupt:
+        is_interrupted = True
     finally:
         run.end()
     shutil.rmtree(folder)
+    if is_interrupted:
+        die(130, "power_cuts.py: interrupted")
 
 
 def see_it_go_red(options):

@@ -158,7 +158,7 @@ def plan(options, progress):
 
 def live_one_cluster(shim, progress, cycles):
     folder = tempfile.mkdtemp(prefix="raftq-sync-errors-")
-    run = None
+    run, is_interrupted = None, False
     try:
         run = Run(folder, shim, progress)
         for number, kind, at_start in cycles:
@@ -168,10 +168,14 @@ def live_one_cluster(shim, progress, cycles):
         for log in sorted(Path(folder).glob("node*.log")):
             say(f"--- {log}\n" + log.read_text(errors="replace")[-1500:])
         die(1, f"sync_errors.py: BROKEN: {broken}\nDirectories and logs are kept in {folder}")
+    except KeyboardInterrupt:
+        is_interrupted = True
     finally:
         if run:
             run.end()
     shutil.rmtree(folder)
+    if is_interrupted:
+        die(130, "sync_errors.py: interrupted")
 
 
 def main():
