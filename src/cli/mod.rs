@@ -1,5 +1,16 @@
-//! The command line. This file declares and dispatches the subcommands; each subcommand has its own
-//! module.
+//! The command line. This file declares and dispatches the subcommands, and `run` is the program's
+//! entry point. A subcommand is in the module of its name, except for these:
+//!
+//! | subcommand | module |
+//! |---|---|
+//! | `run` | `foreground` |
+//! | `get`, `list`, `wait`, `cancel` | `jobs` |
+//! | `run-now`, `retry-after` | `delays` |
+//! | `step`, `cursor` | `checkpoints` |
+//! | `progress`, `result` | `progress_and_result` |
+//! | `recover` | `backup` |
+//! | `auth` | `token` |
+//! | `health`, `man`, `completions` | `service` |
 //!
 //! Data goes to stdout and messages go to stderr. [`support::exit::Exit`] lists the exit codes.
 
@@ -25,7 +36,6 @@ pub mod jobs;
 pub mod list_watch;
 pub mod log;
 pub mod logs;
-mod man;
 pub mod node;
 pub mod progress_and_result;
 pub mod queues;
@@ -33,10 +43,12 @@ pub mod run;
 pub mod service;
 pub mod show;
 pub mod sim;
+mod status;
 pub mod submit;
 pub mod support;
 pub mod token;
 pub mod top;
+mod update;
 pub mod watch;
 mod whole_output;
 pub mod why;
@@ -51,7 +63,6 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use crate::cli::arrays::StatusArgs;
 use crate::cli::backup::BackupArgs;
 use crate::cli::backup::recover::{RecoverArgs, run as recover};
 use crate::cli::batches::BatchArgs;
@@ -62,7 +73,6 @@ use crate::cli::checkpoints::{CursorArgs, StepArgs};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::cron::CronOptions;
 use crate::cli::dead::DeadArgs;
-use crate::cli::dead::update::UpdateArgs;
 use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
 use crate::cli::dev::DevArgs;
 use crate::cli::doctor::DoctorArgs;
@@ -77,6 +87,7 @@ use crate::cli::queues::QueueOptions;
 use crate::cli::service::ServiceVerb;
 use crate::cli::show::ShowArgs;
 use crate::cli::sim::SimArgs;
+use crate::cli::status::StatusArgs;
 use crate::cli::submit::placement::SubmitOptions;
 use crate::cli::support::addresses::Target;
 use crate::cli::support::exit::{Exit, Failure};
@@ -85,6 +96,7 @@ use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
 use crate::cli::token::{AuthArgs, TokenArgs};
 use crate::cli::top::TopArgs;
+use crate::cli::update::UpdateArgs;
 use crate::cli::watch::WatchArgs;
 use crate::cli::why::WhyArgs;
 use crate::cli::worker::WorkerOptions;
@@ -322,7 +334,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         }
         MainCommand::Show(args) => show::run(args, &session()?, out),
         MainCommand::Sim(args) => sim::run(args, json, out),
-        MainCommand::Status(args) => arrays::status(args, &session()?, out),
+        MainCommand::Status(args) => status::run(args, &session()?, out),
         MainCommand::Submit(SubmitOptions { args, placement, here, array }) => {
             let args = &submit::here::apply_if(*here, args)?;
             if array.is_set() {
@@ -337,7 +349,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
         }
         MainCommand::Token(args) => token::run(args, &session()?, out),
         MainCommand::Top(args) => top::run(args, &session()?, out),
-        MainCommand::Update(args) => dead::update::run(args, &session()?, out),
+        MainCommand::Update(args) => update::run(args, &session()?, out),
         MainCommand::Wait(args) => jobs::wait(args, &session()?, out),
         MainCommand::Watch(args) => watch::run(args, &session()?, out),
         MainCommand::Why(args) => why::run(args, &session()?, out),

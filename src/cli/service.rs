@@ -8,7 +8,7 @@ use clap::{Command, Subcommand};
 use clap_complete::Shell;
 
 use crate::cli::config::{self, ConfigArgs};
-use crate::cli::man;
+use crate::cli::help::man;
 use crate::cli::support::addresses::Target;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::Out;

@@ -1,25 +1,17 @@
-//! The `status` subcommand, and what `wait` says about an array.
+//! What `wait` says about an array.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use clap::Args;
-
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::submit::array_args::INDEX;
 use crate::cli::support::deadline::Deadline;
-use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
-use crate::cli::support::job_ids;
-use crate::cli::support::job_ids::Purpose;
-use crate::cli::support::output::Out;
+use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::progress_line::Progress;
-use crate::cli::support::read_options::ReadArgs;
-use crate::cli::support::session::{REQUEST_TIME, Session, each};
+use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::clock;
 use crate::format::display::plain;
-use crate::format::job_references::Named;
-use crate::format::json::{ChangedShape, FailedShape};
 use crate::jobs::dependencies::Members;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::{JobView, Status};
@@ -35,60 +27,8 @@ const SUMMARIZED_MAX: u32 = 1000;
 /// Maximum errors in a summary, and maximum indexes for each.
 const LISTED_MAX: usize = 10;
 
-/// Options of `status`.
-#[derive(Clone, Debug, Args)]
-#[command(after_help = "Prints one word per id, in the order given: pending, running, completed, \
-    failed or cancelled. An array is running while one of its elements runs. A job that \
-    does not exist or was purged is `unknown`, and the exit code is then 3. The status of a job \
-    does not affect the exit code.\n\nFor the status of the cluster: raftq cluster status")]
-pub(super) struct StatusArgs {
-    /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
-    /// output of `raftq list`.
-    #[arg(value_name = "ID", required = true)]
-    pub(super) ids: Vec<Named>,
-}
-
-pub(super) fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::all(&args.ids, Purpose::Look(ReadArgs::default()), session)?;
-    let mut exit = Exit::Ok;
-    for part in ids.chunks(ASKED_AT_ONCE_MAX) {
-        let jobs =
-            session.told(session.client().wait(part, Some(Duration::ZERO)), Effect::Reads)?;
-        for (&id, job) in part.iter().zip(jobs) {
-            match each(job, Effect::Reads) {
-                Ok(job) => {
-                    let word = status_of(&job, session)?.as_str();
-                    match session.json() {
-                        true => out.json(&ChangedShape::new(id, word))?,
-                        false => out.line(word)?,
-                    }
-                }
-                Err(failure) => {
-                    narrate(&format!("raftq: job {id}: {}", failure.message));
-                    exit = worse(exit, failure.exit);
-                    match session.json() {
-                        true => out.json(&FailedShape::new(id, &failure.message))?,
-                        false => out.line("unknown")?,
-                    }
-                }
-            }
-        }
-    }
-    out.flush().map(|()| exit)
-}
-
-/// Returns a job's status. An array's own job never runs, but the array does while an element runs.
-fn status_of(job: &JobView, session: &Session) -> Result<Status, Failure> {
-    if job.status.is_final() || counts(job).is_none_or(|(members, _)| members.open == 0) {
-        return Ok(job.status);
-    }
-    let (batch, status) = (Some(job.id), Some(Status::Running));
-    let (running, _) = session.list(Filter { batch, status, limit: 1, ..Filter::default() })?;
-    Ok(if running.is_empty() { job.status } else { Status::Running })
-}
-
 /// Returns the counts and the size of an array.
-fn counts(job: &JobView) -> Option<(Members, u64)> {
+pub(super) fn counts(job: &JobView) -> Option<(Members, u64)> {
     Some((job.members?, job.options.as_ref()?.array_size()?.into()))
 }
 

@@ -2,7 +2,6 @@
 
 mod dependents;
 mod purged_inputs;
-pub(super) mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +19,7 @@ use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
+use crate::cli::update;
 use crate::client::bulk::{Elements, Outline};
 use crate::format::display::{counted_jobs, quote};
 use crate::format::job_references::Named;

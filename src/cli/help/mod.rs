@@ -1,5 +1,7 @@
 //! The top-level `--help`: subcommands by task, examples and exit codes. Also `--version`.
 
+pub(super) mod man;
+
 use std::sync::LazyLock;
 
 use clap::Command;

@@ -21,7 +21,7 @@ use crate::types::JobId;
         job does not exist, 6 if the outcome is unknown.\n\n\
         Example:\n  \
         raftq update ID --priority 9 --need mem=8GiB")]
-pub(in crate::cli) struct UpdateArgs {
+pub(super) struct UpdateArgs {
     /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
     /// output of `raftq list`.
     #[arg(value_name = "ID", required = true)]
@@ -31,7 +31,7 @@ pub(in crate::cli) struct UpdateArgs {
     options: CorrectionOptions,
 }
 
-pub(in crate::cli) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcome {
+pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcome {
     let correction = args.options.correction().map_err(Failure::usage)?;
     if correction.is_empty() {
         return Err(Failure::usage(

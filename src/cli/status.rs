@@ -1,0 +1,69 @@
+//! The `status` subcommand, which prints one word for each job.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::cli::arrays::counts;
+use crate::cli::jobs::ASKED_AT_ONCE_MAX;
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate, worse};
+use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::output::Out;
+use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::session::{Session, each};
+use crate::format::job_references::Named;
+use crate::format::json::{ChangedShape, FailedShape};
+use crate::jobs::job::{JobView, Status};
+use crate::wire::message::Filter;
+
+/// Options of `status`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "Prints one word per id, in the order given: pending, running, completed, \
+    failed or cancelled. An array is running while one of its elements runs. A job that \
+    does not exist or was purged is `unknown`, and the exit code is then 3. The status of a job \
+    does not affect the exit code.\n\nFor the status of the cluster: raftq cluster status")]
+pub(super) struct StatusArgs {
+    /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
+    /// output of `raftq list`.
+    #[arg(value_name = "ID", required = true)]
+    pub(super) ids: Vec<Named>,
+}
+
+pub(super) fn run(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
+    let ids = job_ids::all(&args.ids, Purpose::Look(ReadArgs::default()), session)?;
+    let mut exit = Exit::Ok;
+    for part in ids.chunks(ASKED_AT_ONCE_MAX) {
+        let jobs =
+            session.told(session.client().wait(part, Some(Duration::ZERO)), Effect::Reads)?;
+        for (&id, job) in part.iter().zip(jobs) {
+            match each(job, Effect::Reads) {
+                Ok(job) => {
+                    let word = status_of(&job, session)?.as_str();
+                    match session.json() {
+                        true => out.json(&ChangedShape::new(id, word))?,
+                        false => out.line(word)?,
+                    }
+                }
+                Err(failure) => {
+                    narrate(&format!("raftq: job {id}: {}", failure.message));
+                    exit = worse(exit, failure.exit);
+                    match session.json() {
+                        true => out.json(&FailedShape::new(id, &failure.message))?,
+                        false => out.line("unknown")?,
+                    }
+                }
+            }
+        }
+    }
+    out.flush().map(|()| exit)
+}
+
+/// Returns a job's status. An array's own job never runs, but the array does while an element runs.
+fn status_of(job: &JobView, session: &Session) -> Result<Status, Failure> {
+    if job.status.is_final() || counts(job).is_none_or(|(members, _)| members.open == 0) {
+        return Ok(job.status);
+    }
+    let (batch, status) = (Some(job.id), Some(Status::Running));
+    let (running, _) = session.list(Filter { batch, status, limit: 1, ..Filter::default() })?;
+    Ok(if running.is_empty() { job.status } else { Status::Running })
+}
