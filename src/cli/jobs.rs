@@ -285,7 +285,8 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut shown = 0;
     let mut seen = Exit::Ok;
     let collector = Collector::start(session, &ids, true, deadline);
-    let followed = arrays::to_follow(&ids, session, deadline);
+    let followed =
+        arrays::to_follow(ids.get(..ASKED_AT_ONCE_MAX).unwrap_or(&ids), session, deadline);
     let follow = |at: usize| {
         if let Some(id) = ids.get(at).filter(|id| followed.contains(*id)) {
             arrays::follow(*id, session, deadline);

@@ -28,7 +28,7 @@ use crate::worker::proc::ignores_signal;
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     reset_inherited_signals();
     let args: Vec<OsString> = args.into_iter().collect();
-    if let Some(code) = container_init::run_if_first(&args) {
+    if let Some(code) = container_init::run_if_first(&args, CommandLine::command) {
         return code;
     }
     let args = flags::expand(args, CommandLine::command);

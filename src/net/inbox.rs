@@ -11,7 +11,7 @@ use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
 use crate::jobs::access::TokenId;
 use crate::jobs::job::NewJob;
-use crate::net::shared::Hold;
+use crate::net::shared::budget::Hold;
 use crate::queue::machine::Machine;
 use crate::raft::effects::Offer;
 use crate::raft::message::SnapshotMeta;

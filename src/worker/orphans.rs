@@ -18,7 +18,8 @@ use rustix::process::{
 use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::{proc, process_secret};
+use crate::worker::proc;
+use crate::worker::process_secret::file as secret_file;
 
 /// How long killed processes may take to exit. Processes that survive longer are left running.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -153,9 +154,17 @@ fn end_all_by(deadline: Moment, has: impl Fn(Pid) -> bool) -> Option<usize> {
 /// On a node that has slots, [`crate::worker::guard_link::Link::open`] makes the call. The search
 /// misses a process that has changed both its mark and its environment.
 pub fn end_survivors(notes: &Path) {
-    process_secret::disown_copy(notes);
+    disown_copy(notes);
     if notes.join(NOTE).exists() && !kill_survivors(notes) {
-        process_secret::forget(notes);
+        secret_file::forget(notes);
+    }
+}
+
+/// Removes the guard's record from a copied directory. That guard belongs to the original, which
+/// may still be running commands on this host.
+pub(super) fn disown_copy(notes: &Path) {
+    if secret_file::is_copy(notes) {
+        let _was_missing = fs::remove_file(notes.join(NOTE)).is_err();
     }
 }
 
@@ -199,7 +208,7 @@ pub(super) fn record_guard_name(notes: &Path, name: &str) {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
     if let Err(error) = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes())) {
         log::warn!("cannot write {}: {error}", path.display());
-        process_secret::forget(notes);
+        secret_file::forget(notes);
     }
 }
 

@@ -175,16 +175,41 @@ fn imports_go_down_only() {
 }
 
 /// Returns the other files that `crate::` paths name outside a file's tests. It does not follow
-/// re-exports.
+/// re-exports. A file is a part of its folder's module, so that folder's `mod.rs` does not count.
 fn imported_files(source: &Source, files: &BTreeSet<&Path>) -> BTreeSet<PathBuf> {
-    let code = source.code().take_while(|(_, line)| !line.starts_with("mod tests {"));
-    let paths = code.flat_map(|(_, line)| line.split("crate::").skip(1));
-    let file_of = |path: &str| {
-        let is_path = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
-        let path: PathBuf = path.split(|c| !is_path(c)).next()?.split("::").collect();
-        path.ancestors().map(|it| it.with_extension("rs")).find(|it| files.contains(it.as_path()))
-    };
-    paths.filter_map(file_of).filter(|file| *file != source.path).collect()
+    let lines = source.code().map(|(_, line)| line).take_while(|it| !it.starts_with("mod tests {"));
+    let code = lines.collect::<Vec<_>>().join(" ").replace("(in crate::", "(");
+    let is_path = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
+    let mut imported = BTreeSet::new();
+    for text in code.split("crate::").skip(1) {
+        let (prefix, rest) = text.split_at(text.find(|c| !is_path(c)).unwrap_or(text.len()));
+        let group = rest.strip_prefix('{').and_then(|it| it.split_once('}'));
+        let names = group.map_or("self", |(names, _)| names).split(',');
+        for name in names.filter_map(|it| it.split_whitespace().next()) {
+            let path: PathBuf = prefix.split("::").chain(name.split("::")).collect();
+            let mut candidates =
+                path.ancestors().flat_map(|it| [it.with_extension("rs"), it.join("mod.rs")]);
+            imported.extend(candidates.find(|it| files.contains(it.as_path())));
+        }
+    }
+    imported.retain(|it| *it != source.path && *it != source.path.with_file_name("mod.rs"));
+    imported
+}
+
+#[test]
+fn imports_are_found_in_folders_and_groups() {
+    let all = ["a/mod.rs", "a/b.rs", "a/c/mod.rs", "own/mod.rs"];
+    let files = all.into_iter().map(Path::new).collect();
+    for (text, expected) in [
+        ("use crate::a::Item;", &all[..1]),
+        ("use crate::a::{\n    b as other,\n    c,\n};", &all[1..3]),
+        ("use crate::a::{self, b};", &all[..2]),
+        ("pub(in crate::a) fn f(_: crate::own::Item) {}", &[]),
+    ] {
+        let source = Source { path: "own/file.rs".into(), module: "own".into(), text: text.into() };
+        let expected: BTreeSet<_> = expected.iter().map(PathBuf::from).collect();
+        assert_eq!(imported_files(&source, &files), expected, "{text}");
+    }
 }
 
 #[test]

@@ -17,7 +17,9 @@ pub(crate) use lanes::{
 pub(crate) use raftq::{jobs, msgpack, queue, raft, replica, seeded_bugs, types};
 
 mod net {
-    pub(crate) use raftq::net::shared;
+    pub(crate) mod shared {
+        pub(crate) use raftq::net::shared as budget;
+    }
 }
 
 /// Adds a stand-in for a private type, which the inbox only passes on.

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::submit::array_args::INDEX;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
@@ -32,11 +31,13 @@ pub(super) fn counts(job: &JobView) -> Option<(Members, u64)> {
     Some((job.members?, job.options.as_ref()?.array_size()?.into()))
 }
 
-/// Returns the arrays among the first `ids` whose progress a wait should show.
+/// Returns the arrays among `ids` whose progress a wait should show.
 pub(super) fn to_follow(ids: &[JobId], session: &Session, deadline: Deadline) -> BTreeSet<JobId> {
-    let first = ids.chunks(ASKED_AT_ONCE_MAX).next().filter(|_| io::stderr().is_terminal());
+    if ids.is_empty() || !io::stderr().is_terminal() {
+        return BTreeSet::new();
+    }
     let limit = deadline.left_at_most(REQUEST_TIME);
-    let jobs = first.and_then(|ids| session.wait(ids, Duration::ZERO, limit).ok());
+    let jobs = session.wait(ids, Duration::ZERO, limit);
     jobs.into_iter()
         .flatten()
         .flatten()

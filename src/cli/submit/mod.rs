@@ -19,9 +19,10 @@ mod template;
 pub mod unique_conflicts;
 mod word;
 
+pub use crate::cli::support::job_output::{print_output, print_result};
 pub use crate::compat::cli_submit::*;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -42,10 +43,9 @@ use crate::collections::CollectExt;
 use crate::format::display::command_line;
 use crate::format::job_options::{At, JobOptions};
 use crate::format::job_references::Named;
-use crate::format::json::{JobShape, SubmittedShape};
+use crate::format::json::SubmittedShape;
 use crate::format::times;
 use crate::jobs::job::{BODY_BYTES_MAX, Body, JobView, NewJob, Status};
-use crate::jobs::output_layout::Stream;
 use crate::jobs::terminal::is_control;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::Submitted;
@@ -329,54 +329,6 @@ pub(super) fn end_of_print(
 pub fn once_taken(failure: Failure) -> Failure {
     let exit = if failure.exit == Exit::Unreachable { Exit::Unknown } else { failure.exit };
     Failure { exit, ..failure }
-}
-
-/// Copies the job's stdout and stderr to this process's stdout and stderr. With `json`, prints one
-/// JSON object instead.
-pub fn print_output(job: &JobView, json: bool, out: &mut Out) -> Result<(), Failure> {
-    let printed = if json { out.json(&JobShape::from(job)) } else { print_streams(job, out) };
-    end_of_output(job, printed, job.output_cut && !json, out)
-}
-
-/// Prints only the job's stdout, or one JSON object.
-pub fn print_result(job: &JobView, json: bool, out: &mut Out) -> Result<(), Failure> {
-    let printed = if json { out.json(&JobShape::from(job)) } else { out.bytes(&job.stdout()) };
-    end_of_output(job, printed, job.is_stdout_cut() && !json, out)
-}
-
-fn print_streams(job: &JobView, out: &mut Out) -> Result<(), Failure> {
-    for (span, bytes) in job.layout.split(&job.output) {
-        match span.shown_on() {
-            Stream::Stdout => out.bytes(bytes)?,
-            Stream::Stderr => {
-                // Both streams may go to one terminal or file, so preserve their order.
-                out.flush()?;
-                io::stderr().write_all(bytes).ok();
-            }
-        }
-    }
-    Ok(())
-}
-
-fn end_of_output(
-    job: &JobView,
-    printed: Result<(), Failure>,
-    is_cut: bool,
-    out: &mut Out,
-) -> Result<(), Failure> {
-    printed.and_then(|()| out.flush()).map_err(|failure| {
-        let why = format!("its output was not printed: {}", failure.message);
-        Failure { message: format!("{}; {why}", jobs::describe_end(job)), ..failure }
-    })?;
-    if is_cut {
-        let what = if job.is_stdout_cut() { "output" } else { "stderr" };
-        narrate(&format!(
-            "raftq: the {what} of job {} was truncated to {}",
-            job.id,
-            job.format_output_limit()
-        ));
-    }
-    Ok(())
 }
 
 /// Prints the job's output, and fails unless the job completed.

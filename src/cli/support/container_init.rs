@@ -10,11 +10,9 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use clap::CommandFactory;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
 use signal_hook::iterator::Signals;
 
-use crate::cli::CommandLine;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 
 /// The subcommands that run jobs as child processes.
@@ -28,8 +26,11 @@ pub(in crate::cli) const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// Runs the program again as a child and returns its exit code. Returns `None` if no init is
 /// needed.
-pub(in crate::cli) fn run_if_first(args: &[OsString]) -> Option<ExitCode> {
-    if !getpid().is_init() || !runs_commands(args) {
+pub(in crate::cli) fn run_if_first(
+    args: &[OsString],
+    grammar: fn() -> clap::Command,
+) -> Option<ExitCode> {
+    if !getpid().is_init() || !runs_commands(args, grammar()) {
         return None;
     }
     let (name, rest) = args.split_first()?;
@@ -43,8 +44,8 @@ pub(in crate::cli) fn run_if_first(args: &[OsString]) -> Option<ExitCode> {
 
 /// Checks only the subcommand. The child process validates the other arguments and expands
 /// `--join`.
-fn runs_commands(args: &[OsString]) -> bool {
-    let matches = CommandLine::command().ignore_errors(true).try_get_matches_from(args);
+fn runs_commands(args: &[OsString], grammar: clap::Command) -> bool {
+    let matches = grammar.ignore_errors(true).try_get_matches_from(args);
     matches.is_ok_and(|it| it.subcommand_name().is_some_and(|verb| VERBS.contains(&verb)))
 }
 

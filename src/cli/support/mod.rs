@@ -9,6 +9,7 @@ pub mod credentials;
 pub mod deadline;
 pub mod exit;
 pub(super) mod job_ids;
+pub(super) mod job_output;
 pub(super) mod leases;
 pub(super) mod list_style;
 pub mod output;

@@ -12,8 +12,8 @@ pub(super) use follow::Follower;
 pub(super) use reader::{Next, Piece, Position};
 
 use crate::cli::jobs;
-use crate::cli::submit::print_output;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
+use crate::cli::support::job_output::print_output;
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::format::display::grouped;

@@ -15,11 +15,12 @@ use crate::client::worker::job_log::JobLog;
 use crate::client::worker::ledger::Ledger;
 use crate::client::worker::scope::Scope;
 use crate::client::worker_protocol::Overtime;
+pub use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
+use crate::jobs::job::Verdict;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
-use crate::jobs::job::{Status, Verdict};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::output_limit;
 use crate::jobs::resources::Resources;
@@ -30,30 +31,7 @@ use crate::wire::refusal::cut;
 /// leaked. They count as running for the job's `kill_after` and this much longer.
 const CLONE_TIME: Duration = Duration::from_secs(5);
 
-/// Why a worker abandoned an attempt before it finished.
-#[non_exhaustive]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Abandoned {
-    /// The job was cancelled.
-    Cancelled,
-    /// The attempt exceeded the job's timeout and has failed.
-    TimedOut,
-    /// The job was or will be reassigned. Either the attempt's lease expired, or the worker is
-    /// stopping or was replaced by a newer worker.
-    TakenAway,
-}
-
 impl Abandoned {
-    /// Derives the reason from the job status that a node reported.
-    pub(crate) fn by(status: Option<Status>) -> Self {
-        match status {
-            Some(Status::Cancelled) => Self::Cancelled,
-            Some(Status::Pending | Status::Running | Status::Completed | Status::Failed) | None => {
-                Self::TakenAway
-            }
-        }
-    }
-
     fn code(self) -> u8 {
         match self {
             Self::Cancelled => 1,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::client::moment::Moment;
-use crate::client::worker::context::Abandoned;
+use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
     AttemptState, Interruption, Order, Running, Runs, WorkerProtocol,
 };

@@ -5,7 +5,7 @@
 //! effect, so every renewal is valid for every running attempt.
 
 use crate::client::moment::Moment;
-use crate::client::worker::context::Abandoned;
+use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::attempt_ends::Ending;
 use crate::client::worker_protocol::{AttemptState, Interruption, Order, Overtime, WorkerProtocol};
 use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::client::clock;
-use crate::client::worker::context::Abandoned;
+use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::jobs::duration::format_ms;
 use crate::jobs::lease::LEASE_MS_MIN;
 

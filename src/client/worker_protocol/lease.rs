@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::worker::context::Abandoned;
+use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::backoff::{Backoff, PAUSE_MAX, backoff};
 use crate::client::worker_protocol::{
     Ask, CALL_TIME, Interruption, RegistrationState, Session, Source, StopReason, WorkerProtocol,

@@ -5,6 +5,7 @@
 //! and the simulator. These workers differ only in `Source` and `Runs`. A driver executes the
 //! orders from `WorkerProtocol::step` and reports the outcomes.
 
+pub(crate) mod abandoned;
 mod attempt_ends;
 mod attempt_leases;
 mod attempt_starts;
@@ -28,7 +29,7 @@ use std::time::Duration;
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::worker::context::Abandoned;
+use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::attempt_ends::Ending;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::progress_throttle::ProgressThrottle;

@@ -1,6 +1,6 @@
 //! The state that all connections of a node share.
 
-mod budget;
+pub(super) mod budget;
 mod config;
 mod connection_limits;
 mod lanes;

@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::client::error::Error;
-use crate::client::worker::context::Abandoned;
 use crate::client::worker_protocol;
+use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
     Ask, Interruption, Overtime, Profile, Source, StopReport, WorkerProtocol,
 };

@@ -4,33 +4,17 @@
 //! their jobs then need not wait for their leases. The secret is therefore reused only after the
 //! previous process's commands were killed, or have ended with a reboot.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+pub(super) mod file;
+
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
 use crate::jobs::lease::ProcessSecret;
-use crate::worker::orphans::{NOTE, kill_survivors};
-
-/// The file holds the secret, its own inode number, and an [`Origin`]. A copy has another inode,
-/// and cannot vouch for commands that may still run where it came from. Losing the file only delays
-/// jobs.
-const NAME: &str = "process";
-
-const FILE_BYTES_MAX: u64 = 128;
-
-/// The length of the kernel's boot id: a UUID and a newline.
-const BOOT_ID_BYTES: usize = 37;
-
-/// Where a process runs.
-struct Origin {
-    boot_id: Vec<u8>,
-    /// A hash of the machine id and the host name. It is empty unless the host is never cloned,
-    /// because a clone of a running host looks the same as that host after a reboot.
-    host: Vec<u8>,
-}
+use crate::worker::orphans::{NOTE, disown_copy, kill_survivors};
+use crate::worker::process_secret::file::{NAME, Origin, forget, read, write};
 
 impl Origin {
     fn here(is_never_cloned: bool) -> io::Result<Self> {
@@ -91,48 +75,11 @@ fn inherit(notes: &Path, now: &Origin) -> Option<ProcessSecret> {
     Some(secret)
 }
 
-/// Removes the guard's record from a copied directory. That guard belongs to the original, which
-/// may still be running commands on this host.
-pub(super) fn disown_copy(notes: &Path) {
-    let is_written = fs::metadata(notes.join(NAME)).is_ok_and(|it| it.len() > 0);
-    if is_written && read(notes).is_none() {
-        let _was_missing = fs::remove_file(notes.join(NOTE)).is_err();
-    }
-}
-
-/// Makes the next process draw a new secret.
-pub(super) fn forget(notes: &Path) {
-    if let Err(error) = fs::remove_file(notes.join(NAME))
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        log::warn!("cannot remove {}: {error}", notes.join(NAME).display());
-    }
-}
-
-fn read(notes: &Path) -> Option<(ProcessSecret, Origin)> {
-    let (file, mut bytes) = (File::open(notes.join(NAME)).ok()?, Vec::new());
-    let inode = file.metadata().ok()?.ino().to_le_bytes();
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    let (secret, rest) = bytes.split_first_chunk()?;
-    let (boot_id, host) = rest.strip_prefix(&inode)?.split_at_checked(BOOT_ID_BYTES)?;
-    Some((ProcessSecret(*secret), Origin { boot_id: boot_id.into(), host: host.into() }))
-}
-
-fn write(notes: &Path, secret: ProcessSecret, origin: &Origin) -> io::Result<()> {
-    let path = notes.join(NAME);
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let inode = file.metadata()?.ino().to_le_bytes();
-    file.write_all(&[&secret.0[..], &inode, &origin.boot_id, &origin.host].concat())?;
-    // Only a file that names its host is of use after a power cut.
-    if origin.host.is_empty() {
-        return Ok(());
-    }
-    file.sync_all()?;
-    File::open(notes)?.sync_all()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::file::BOOT_ID_BYTES;
     use super::*;
     use crate::worker::orphans::record_guard_name;
 
