@@ -7,7 +7,7 @@
 mod admin;
 mod batch_cancel;
 pub mod blocking;
-pub(crate) mod bulk;
+pub(crate) mod bulk_changes;
 pub mod call;
 mod checkpoints;
 #[expect(clippy::module_inception, reason = "the file is named for the module's main type")]

@@ -17,7 +17,7 @@ use tokio_util::codec::Framed;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
 use crate::jobs::access::{self, Pass, Secret};
-use crate::net::auth::job_token::Attempt;
+use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::auth::{Auth, Caller};
 use crate::net::frame_memory::GuardedCodec;
@@ -327,7 +327,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
     match judged {
         Ok((AcceptedCaller { guest, place, claim, pass, token }, corr)) => {
             let mut welcome = handshake::welcome(&ctx.config, &ctx.shared.view.load(), &guest);
-            let is_job = Attempt::of(&pass).is_some();
+            let is_job = AttemptId::of(&pass).is_some();
             if is_job {
                 // No other node accepts the job token, so the client must not try other nodes.
                 (welcome.leader, welcome.nodes) = (None, Vec::new());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::jobs::job::Assignment;
 use crate::net::auth::Auth;
-use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, TOKEN_VARIABLE};
+use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, TOKEN_VARIABLE};
 use crate::net::local_socket::reachable;
 use crate::replica::view::Notice;
 use crate::transport::local_auth;
@@ -19,7 +19,7 @@ pub(super) fn attach(notice: &mut Notice, auth: &Auth, listen: SocketAddr) {
     };
     for assignment in assignments {
         if let Some(tokens) = auth.job_tokens() {
-            let token = tokens.issue(Attempt { job: assignment.id, fence: assignment.fence });
+            let token = tokens.issue(AttemptId { job: assignment.id, fence: assignment.fence });
             set(assignment, TOKEN_VARIABLE, token.expose());
             set(assignment, ADDR_VARIABLE, &reachable(listen).to_string());
         } else if auth.requires_token() {

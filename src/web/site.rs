@@ -13,7 +13,7 @@ use hyper::{Method, StatusCode};
 
 use crate::client::client::{CallOptions, Client, Veto};
 use crate::jobs::access::Pass;
-use crate::net::auth::job_token::Attempt;
+use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::http::messages::{Admitted, Request, Response};
 use crate::net::http::unsent;
@@ -178,7 +178,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
         Some(Admitted(Err(refusal))) => return reject_caller(refusal, is_api),
         None => return response::refused(&Refusal::internal("the request was not authenticated")),
     };
-    let pass = match Attempt::of(&pass) {
+    let pass = match AttemptId::of(&pass) {
         None => pass,
         Some(attempt) => {
             match check_job_route(&ctx, attempt, &head.method, head.uri.path()).await {
@@ -215,7 +215,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
 /// its path.
 async fn check_job_route(
     ctx: &Ctx,
-    attempt: Attempt,
+    attempt: AttemptId,
     method: &Method,
     path: &str,
 ) -> Result<(), Refusal> {

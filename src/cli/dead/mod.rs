@@ -20,7 +20,7 @@ use crate::cli::support::progress_line::Progress;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::update;
-use crate::client::bulk::{Elements, Outline};
+use crate::client::bulk_changes::{Elements, Outline};
 use crate::format::display::{counted_jobs, quote};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;

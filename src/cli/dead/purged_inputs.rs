@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
-use crate::client::bulk::Outline;
+use crate::client::bulk_changes::Outline;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::reason::count;
 use crate::wire::message::{Reply, Request};

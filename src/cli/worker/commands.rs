@@ -16,7 +16,7 @@ use crate::cli::worker::exec::ExecHost;
 use crate::client::client::Client;
 use crate::client::error::Error;
 use crate::jobs::job::Verdict;
-use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, JobTokens, TOKEN_VARIABLE};
+use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, JobTokens, TOKEN_VARIABLE};
 use crate::node::file_limit;
 use crate::types::WorkerId;
 use crate::wire::message::{Reply, Request};
@@ -205,7 +205,7 @@ pub(super) fn start(
     let endpoint = endpoint.map_err(failed("cannot listen on 127.0.0.1 for its commands"))?;
     let host = CommandHost { inner: host, tokens: endpoint.tokens().clone() };
     let prepare = move |start: &mut Start| {
-        let token = issuer.issue(Attempt { job: start.job, fence: start.fence });
+        let token = issuer.issue(AttemptId { job: start.job, fence: start.fence });
         endpoint.tokens().grant(start.job, start.fence, &token);
         let addr = endpoint.addr().to_string();
         for (name, value) in [(TOKEN_VARIABLE, token.expose()), (ADDR_VARIABLE, addr.as_str())] {

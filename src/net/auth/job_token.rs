@@ -34,12 +34,12 @@ impl fmt::Debug for JobTokens {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Attempt {
+pub(crate) struct AttemptId {
     pub(crate) job: JobId,
     pub(crate) fence: Fence,
 }
 
-impl Attempt {
+impl AttemptId {
     /// Returns a pass for this attempt. The pass allows no queues, so code that is unaware of job
     /// tokens denies access.
     pub(in crate::net) fn pass(self) -> Pass {
@@ -78,7 +78,7 @@ impl JobTokens {
         token_format::first_number(token).map(|number| JobId(number.to_be_bytes()))
     }
 
-    pub(crate) fn issue(&self, Attempt { job, fence }: Attempt) -> Secret {
+    pub(crate) fn issue(&self, AttemptId { job, fence }: AttemptId) -> Secret {
         // The input has a fixed length, so a keyed hash is a sound MAC. The token contains 125 bits
         // of the hash.
         let hash = Sha256::new().chain_update(self.key).chain_update(job.0);
@@ -87,7 +87,7 @@ impl JobTokens {
         token_format::from_numbers(ID, [u128::from_be_bytes(job.0), mac])
     }
 
-    pub(in crate::net) fn verify(&self, token: &Secret, attempt: Attempt) -> bool {
+    pub(in crate::net) fn verify(&self, token: &Secret, attempt: AttemptId) -> bool {
         token_format::is_same(
             &token_format::digest(token),
             &token_format::digest(&self.issue(attempt)),
@@ -104,23 +104,23 @@ mod tests {
     fn a_job_token_is_valid_for_one_attempt_on_one_node() {
         let (node, other_node) = (JobTokens::new().unwrap(), JobTokens::new().unwrap());
         for job in [JobId([0; 16]), JobId([7; 16]), JobId([255; 16])] {
-            let attempt = Attempt { job, fence: Fence(4096) };
+            let attempt = AttemptId { job, fence: Fence(4096) };
             let token = node.issue(attempt);
             assert_eq!(token_format::fault(&token), None);
             assert!(JobTokens::is_job_token(&token));
             assert_eq!(JobTokens::job_of(&token), Some(job));
             assert!(node.verify(&token, attempt));
-            assert!(!node.verify(&token, Attempt { fence: Fence(8192), ..attempt }));
-            assert!(!node.verify(&token, Attempt { job: JobId([8; 16]), ..attempt }));
+            assert!(!node.verify(&token, AttemptId { fence: Fence(8192), ..attempt }));
+            assert!(!node.verify(&token, AttemptId { job: JobId([8; 16]), ..attempt }));
             assert!(!other_node.verify(&token, attempt));
         }
     }
 
     #[test]
     fn the_pass_of_an_attempt_names_it_and_allows_no_queue() {
-        let attempt = Attempt { job: JobId([7; 16]), fence: Fence(u64::MAX) };
-        assert_eq!(Attempt::of(&attempt.pass()), Some(attempt));
+        let attempt = AttemptId { job: JobId([7; 16]), fence: Fence(u64::MAX) };
+        assert_eq!(AttemptId::of(&attempt.pass()), Some(attempt));
         assert!(!attempt.pass().is_for(&QueueName::default()));
-        assert_eq!(Attempt::of(&Pass::full(attempt.pass().name)), None);
+        assert_eq!(AttemptId::of(&Pass::full(attempt.pass().name)), None);
     }
 }

@@ -9,7 +9,7 @@ use async_std::future::timeout;
 use crate::jobs::access::{Pass, Secret};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
-use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, JobTokens};
+use crate::net::auth::job_token::{ADDR_VARIABLE, AttemptId, JobTokens};
 use crate::net::auth::{Caller, not_ready};
 use crate::net::permits::Places;
 use crate::net::replica_queries;
@@ -105,7 +105,7 @@ async fn by_job_token(ctx: &Ctx, token: &Secret) -> Result<Arc<Pass>, Refusal> {
 
 /// Returns a job's running attempt. A local read is enough, because this node runs an attempt only
 /// after applying its assignment.
-async fn running(ctx: &Ctx, id: JobId) -> Result<(Attempt, Box<JobView>), Refusal> {
+async fn running(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView>), Refusal> {
     let read = Box::new(Request::GetJob { id });
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
     match replica_queries::reply(ctx, request, Duration::ZERO)
@@ -113,7 +113,7 @@ async fn running(ctx: &Ctx, id: JobId) -> Result<(Attempt, Box<JobView>), Refusa
         .map(|reply| told_index(reply).0)
     {
         Ok(Reply::Job(job)) if job.status == Status::Running => {
-            Ok((Attempt { job: id, fence: job.fence.ok_or_else(invalid_job_token)? }, job))
+            Ok((AttemptId { job: id, fence: job.fence.ok_or_else(invalid_job_token)? }, job))
         }
         Err(refusal) if refusal.code != Code::NotFound => Err(refusal),
         Ok(_) | Err(_) => Err(invalid_job_token()),
@@ -128,7 +128,7 @@ async fn running(ctx: &Ctx, id: JobId) -> Result<(Attempt, Box<JobView>), Refusa
 /// other job.
 pub(crate) async fn check_readable(
     ctx: &Ctx,
-    attempt: Attempt,
+    attempt: AttemptId,
     mut ids: Vec<JobId>,
 ) -> Result<(), Refusal> {
     let (current, own) = running(ctx, attempt.job).await?;

@@ -27,20 +27,20 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Why an attempt failed.
 #[derive(Debug)]
-enum Failure {
+enum TransferError {
     /// The connection broke or stalled, so a retry may succeed.
     Broken(io::Error),
     /// A retry would fail in the same way.
     Final(String),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for TransferError {
     fn from(error: io::Error) -> Self {
         Self::Broken(error)
     }
 }
 
-impl From<CallError> for Failure {
+impl From<CallError> for TransferError {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Unreachable(error) => Self::Broken(error),
@@ -106,11 +106,11 @@ async fn deliver(
         awaits_done.store(false, Ordering::Relaxed);
         match result {
             Ok(index) => return Ok(index),
-            Err(Failure::Final(reason)) => return Err(reason),
-            Err(Failure::Broken(error)) if attempt == ATTEMPTS_MAX => {
+            Err(TransferError::Final(reason)) => return Err(reason),
+            Err(TransferError::Broken(error)) if attempt == ATTEMPTS_MAX => {
                 return Err(format!("{error}, after {attempt} attempts"));
             }
-            Err(Failure::Broken(error)) => {
+            Err(TransferError::Broken(error)) => {
                 log::info!("attempt {attempt} to send a snapshot to node {to} failed: {error}");
             }
         }
@@ -123,13 +123,13 @@ async fn attempt_once(
     ctx: &Ctx,
     transfer: &Transfer,
     awaits_done: &AtomicBool,
-) -> Result<Index, Failure> {
+) -> Result<Index, TransferError> {
     let Transfer { to, addr, term, index_min } = transfer;
     let (to, term, index_min) = (*to, *term, *index_min);
     let files = Arc::clone(&ctx.shared.snapshots);
     let newest = tasks::spawn_blocking(move || files.newest()).await;
     let file = newest.filter(|file| file.meta.index >= index_min).ok_or_else(|| {
-        Failure::Final(format!("no snapshot file includes entry {index_min} yet"))
+        TransferError::Final(format!("no snapshot file includes entry {index_min} yet"))
     })?;
     let mut frames = connection::call(ctx, to, addr, Role::Bulk).await?.frames;
     let SnapshotFile { meta, id, bytes } = file.clone();
@@ -149,7 +149,7 @@ async fn attempt_once(
                 );
             }
             let streamed = stream(ctx, &mut frames, &file, offset, awaits_done).await;
-            if matches!(streamed, Err(Failure::Final(_))) {
+            if matches!(streamed, Err(TransferError::Final(_))) {
                 let files = Arc::clone(&ctx.shared.snapshots);
                 tasks::spawn_blocking(move || files.distrust(id)).await;
             }
@@ -157,7 +157,7 @@ async fn attempt_once(
         }
         BulkMessage::Decline { held: true, .. } => Ok(file.meta.index),
         BulkMessage::Decline { term, reason, .. } => {
-            Err(Failure::Final(format!("declined in term {term}: {reason}")))
+            Err(TransferError::Final(format!("declined in term {term}: {reason}")))
         }
         out_of_place @ (BulkMessage::Offer { .. }
         | BulkMessage::Accept { .. }
@@ -175,7 +175,7 @@ async fn stream(
     file: &SnapshotFile,
     mut offset: u64,
     awaits_done: &AtomicBool,
-) -> Result<(), Failure> {
+) -> Result<(), TransferError> {
     let mut acked = offset;
     loop {
         while offset < file.bytes && offset - acked < WINDOW_BYTES {
@@ -192,7 +192,7 @@ async fn stream(
                 acked = acked.max(next);
             }
             BulkMessage::Done { id } if id == file.id && offset == file.bytes => return Ok(()),
-            BulkMessage::Decline { reason, .. } => return Err(Failure::Final(reason)),
+            BulkMessage::Decline { reason, .. } => return Err(TransferError::Final(reason)),
             out_of_place @ (BulkMessage::Offer { .. }
             | BulkMessage::Accept { .. }
             | BulkMessage::Chunk { .. }
@@ -202,22 +202,22 @@ async fn stream(
     }
 }
 
-async fn read_chunk(ctx: &Ctx, file: &SnapshotFile, offset: u64) -> Result<Vec<u8>, Failure> {
+async fn read_chunk(ctx: &Ctx, file: &SnapshotFile, offset: u64) -> Result<Vec<u8>, TransferError> {
     let files = Arc::clone(&ctx.shared.snapshots);
     let id = file.id;
     let read = tasks::spawn_blocking(move || files.read_chunk(id, offset, CHUNK_BYTES)).await;
     match read {
         Ok(Some(data)) if !data.is_empty() && data.len() <= CHUNK_BYTES => Ok(data),
-        Ok(Some(data)) => Err(Failure::Final(format!(
+        Ok(Some(data)) => Err(TransferError::Final(format!(
             "read an invalid {}-byte chunk at offset {offset}",
             data.len()
         ))),
-        Ok(None) => Err(Failure::Broken(io::Error::other("superseded by a newer snapshot"))),
-        Err(error) => Err(Failure::Final(format!("the file cannot be read: {error}"))),
+        Ok(None) => Err(TransferError::Broken(io::Error::other("superseded by a newer snapshot"))),
+        Err(error) => Err(TransferError::Final(format!("the file cannot be read: {error}"))),
     }
 }
 
-fn unexpected_message(message: &BulkMessage) -> Failure {
+fn unexpected_message(message: &BulkMessage) -> TransferError {
     let what = match message {
         BulkMessage::Offer { .. } => "an offer",
         BulkMessage::Accept { .. } => "an accept message for a different file",
@@ -226,5 +226,5 @@ fn unexpected_message(message: &BulkMessage) -> Failure {
         BulkMessage::Window { .. } => "an acknowledgement of unsent data",
         BulkMessage::Done { .. } => "a premature completion",
     };
-    Failure::Final(format!("unexpected message: {what}"))
+    TransferError::Final(format!("unexpected message: {what}"))
 }

@@ -25,7 +25,7 @@ use hyper::{Method, StatusCode};
 
 use crate::jobs::access::Secret;
 use crate::net::auth::Caller;
-use crate::net::auth::job_token::Attempt;
+use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::connection::{linger, within};
 use crate::net::http::hyper_io::{Clock, Socket};
@@ -199,7 +199,7 @@ async fn answer(
         _ => login::authenticate(&ctx, &caller, token.as_ref()).await,
     });
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let pass = admitted.0.as_ref().ok().filter(|pass| Attempt::of(pass).is_none());
+    let pass = admitted.0.as_ref().ok().filter(|pass| AttemptId::of(pass).is_none());
     let mut ended =
         pass.and_then(|pass| ctx.shared.auth.ended(&caller, token, pass, ctx.shared.wall));
     // A request without a host was probably typed by hand, so its sender expects the connection to

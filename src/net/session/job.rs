@@ -11,7 +11,7 @@ use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::JobView;
 use crate::jobs::job::record::JobRecord;
-use crate::net::auth::job_token::Attempt;
+use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::connection;
 use crate::net::connection::Frames;
@@ -31,7 +31,7 @@ pub(super) async fn serve(
     ctx: &Arc<Ctx>,
     mut frames: Frames,
     mut arrivals: Arrivals,
-    attempt: Attempt,
+    attempt: AttemptId,
 ) {
     loop {
         let next = poll_fn(|cx| {
@@ -63,7 +63,7 @@ pub(super) async fn serve(
 
 pub(super) async fn respond(
     ctx: &Arc<Ctx>,
-    attempt: Attempt,
+    attempt: AttemptId,
     request: Request,
 ) -> Result<Reply, Refusal> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
@@ -102,7 +102,7 @@ pub(super) async fn respond(
     Ok(reply)
 }
 
-async fn output(ctx: &Arc<Ctx>, attempt: Attempt, read: ReadOutput) -> Result<Reply, Refusal> {
+async fn output(ctx: &Arc<Ctx>, attempt: AttemptId, read: ReadOutput) -> Result<Reply, Refusal> {
     let id = read.id;
     login::check_readable(ctx, attempt, vec![id]).await?;
     let reply = job_output::read(Arc::clone(ctx), Arc::new(Pass::full("")), read).await;

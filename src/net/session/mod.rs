@@ -24,7 +24,7 @@ use futures::{Future, FutureExt, StreamExt};
 
 use crate::jobs::access::Pass;
 use crate::jobs::job::NewJob;
-use crate::net::auth::job_token::Attempt;
+use crate::net::auth::job_token::AttemptId;
 use crate::net::connection;
 use crate::net::connection::Frames;
 use crate::net::frame_memory::is_crowded;
@@ -108,7 +108,7 @@ pub(super) async fn serve_since(
     ended: Option<BoxFuture<'static, ()>>,
 ) {
     let arrivals = Arrivals::since(since);
-    if let Some(attempt) = Attempt::of(&pass) {
+    if let Some(attempt) = AttemptId::of(&pass) {
         return job::serve(&ctx, frames, arrivals, attempt).await;
     }
     ctx.metrics().sessions_open.raise();

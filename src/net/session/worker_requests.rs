@@ -8,7 +8,7 @@ use futures::future::{Either, select};
 
 use crate::jobs::access::{Pass, Role, TokenId};
 use crate::jobs::job::Status;
-use crate::net::auth::job_token::Attempt;
+use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::replica_queries;
 use crate::net::session::{admission, job};
@@ -104,7 +104,7 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
             if read.wait_ms().is_some_and(|inner| inner > wait_ms) {
                 return Err(Refusal::invalid("`wait_ms` is below that of the enclosed request"));
             }
-            let attempt = Attempt { job, fence };
+            let attempt = AttemptId { job, fence };
             check_attempt(ctx, caller, attempt).await?;
             let Frame { kind, body, .. } = job::respond(ctx, attempt, read).await?.to_frame(0);
             Ok(Reply::AttemptRead { kind, body })
@@ -127,7 +127,7 @@ async fn check_worker(ctx: &Ctx, caller: Caller, worker: WorkerId) -> Result<(),
 
 /// Checks that one of the caller's workers is running this attempt of a command. The read is
 /// linearizable, because the worker may have received the attempt from another node.
-async fn check_attempt(ctx: &Ctx, caller: Caller, attempt: Attempt) -> Result<(), Refusal> {
+async fn check_attempt(ctx: &Ctx, caller: Caller, attempt: AttemptId) -> Result<(), Refusal> {
     let is_own = replica_queries::queue(ctx, Consistency::Linearizable, move |machine| {
         let job = machine.job(attempt.job);
         let job = job.filter(|job| job.status == Status::Running && job.kind == Kind::Command);
@@ -141,7 +141,7 @@ async fn check_attempt(ctx: &Ctx, caller: Caller, attempt: Attempt) -> Result<()
     if is_own.await? {
         return Ok(());
     }
-    let Attempt { job, fence } = attempt;
+    let AttemptId { job, fence } = attempt;
     let text = format!("job {job} is not running as a command of this worker with fence {fence}");
     Err(Refusal::new(Code::StaleFence, text))
 }

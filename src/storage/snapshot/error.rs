@@ -23,7 +23,7 @@ pub enum SnapshotError {
 /// The source of a snapshot could not be read. The file being written is not at fault.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Abandoned(pub(super) String);
+pub(super) struct WriteAbandoned(pub(super) String);
 
 impl SnapshotError {
     /// Returns whether another process has removed the file or its directory.
@@ -37,6 +37,6 @@ impl SnapshotError {
 
     /// Returns whether a snapshot was not written because its source could not be read.
     pub(in crate::storage) fn is_abandoned(&self) -> bool {
-        matches!(self, Self::Io(error) if error.get_ref().is_some_and(|it| it.is::<Abandoned>()))
+        matches!(self, Self::Io(error) if error.get_ref().is_some_and(|it| it.is::<WriteAbandoned>()))
     }
 }

@@ -23,8 +23,8 @@ use crate::storage::error::is_out_of_space;
 use crate::storage::format::NUMBER_MAX;
 use crate::storage::identity::Keeper;
 use crate::storage::payload_files;
-use crate::storage::snapshot::error::Abandoned;
 pub use crate::storage::snapshot::error::SnapshotError;
+use crate::storage::snapshot::error::WriteAbandoned;
 pub use crate::storage::snapshot::file::{Push, SnapshotFile};
 use crate::storage::snapshot::file::{SYNC_BYTES, Writer, read_head, scan};
 use crate::types::Index;
@@ -207,7 +207,7 @@ fn fill<F: DiskFile>(
     if let Some(error) = fault {
         return Err(error.into());
     }
-    handed_out.map_err(|why| io::Error::other(Abandoned(why)))?;
+    handed_out.map_err(|why| io::Error::other(WriteAbandoned(why)))?;
     let bytes = writer.trailer()?;
     moving.settle(bytes);
     file.sync()?;

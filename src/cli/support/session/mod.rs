@@ -11,7 +11,7 @@ use crate::cli::support::addresses::{Origin, Target};
 use crate::cli::support::credentials;
 use crate::cli::support::exit::{Effect, Exit, Failure, exit_of, narrate};
 use crate::client::blocking::{Client, OutputReader, Watcher};
-use crate::client::bulk::{Elements, Outline};
+use crate::client::bulk_changes::{Elements, Outline};
 use crate::client::client::CallOptions;
 use crate::client::error::Error;
 use crate::client::job::new_id;

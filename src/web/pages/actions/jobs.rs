@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::client::bulk::Outline;
+use crate::client::bulk_changes::Outline;
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;

@@ -10,7 +10,7 @@ mod workflows;
 
 use std::time::Duration;
 
-use crate::client::bulk::retry_order::retry_order;
+use crate::client::bulk_changes::retry_order::retry_order;
 use crate::client::call::request_info::describe;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
@@ -23,9 +23,9 @@ use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 
 #[cfg(feature = "server")]
-pub(crate) use crate::client::bulk::arrays::Elements;
+pub(crate) use crate::client::bulk_changes::arrays::Elements;
 #[cfg(feature = "server")]
-pub(crate) use crate::client::bulk::blocked_retries::Outline;
+pub(crate) use crate::client::bulk_changes::blocked_retries::Outline;
 
 /// Jobs that are fetched at once. Each may have a large output.
 const FETCHED_MAX: usize = 128;

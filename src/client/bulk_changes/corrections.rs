@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::bulk::{Elements, Results, has_code};
+use crate::client::bulk_changes::{Elements, Results, has_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::RetryMode;
