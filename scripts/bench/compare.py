@@ -22,7 +22,7 @@ from compare_paths_report import paths_section
 from compare_report import Results, disturbed, failure, render
 from disk_world import CANNOT_RUN, HERE, end_on_signals, program
 from upgrade import RELEASED, released
-from upgrade_packages import RELEASES, unpack
+from upgrade_packages import unpack
 
 # The cells: what the driver is asked for, in this order.
 CELLS = {
@@ -369,7 +369,7 @@ class Run:
         return {
             **self.programs,
             "raftq": self.programs["before"],
-            "raftq.py": self.args.before_py or str(RELEASES / RELEASED / "raftq.py"),
+            "raftq.py": self.args.before_py or str(self.folder / "file" / "raftq.py"),
             "package": str(self.folder / "python" / "raftq"),
             "node-raftq": str(self.folder / "node_modules" / "raftq"),
             "driver": self.args.before_driver or self.programs["driver"],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import os
 import shutil
 import subprocess
@@ -40,8 +41,11 @@ def missing_tool() -> str | None:
 
 
 def unpack(commit: str, folder: Path) -> None:
-    """Creates `python/raftq` and `node_modules/raftq` in a directory."""
+    """Creates `python/raftq`, `node_modules/raftq` and `file/raftq.py` in a directory."""
     subprocess.run(["tar", "xzf", RELEASES / commit / "packages.tar.gz", "-C", folder], check=True)
+    source = gzip.decompress((RELEASES / commit / "raftq.py.gz").read_bytes())
+    (folder / "file").mkdir(exist_ok=True)
+    (folder / "file/raftq.py").write_bytes(source)
 
 
 class Packages:
@@ -54,9 +58,8 @@ class Packages:
     def start(self, commit: str) -> None:
         folder = self.cluster.folder
         unpack(commit, folder)
-        # With -c, Python imports the package instead of the raftq.py next to the program.
         programs = {
-            "python": [PYTHON, "-c", (RELEASES / commit / "tasks.py").read_text()],
+            "python": [PYTHON, str(RELEASES / commit / "tasks.py")],
             "nodejs": ["node", str(RELEASES / commit / "tasks.cjs")],
         }
         env = {"PYTHONPATH": f"{folder}/python", "NODE_PATH": f"{folder}/node_modules"}

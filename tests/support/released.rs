@@ -23,9 +23,21 @@ pub fn text(name: &str) -> String {
 
 /// Reads a gzipped text file.
 pub fn packed_text(name: &str) -> String {
-    let output = Command::new("gzip").arg("-dc").arg(path(name)).output().expect("gzip runs");
-    assert!(output.status.success(), "gzip -dc {name}: {}", output.status);
-    String::from_utf8(output.stdout).unwrap()
+    String::from_utf8(gunzip(&path(name))).unwrap()
+}
+
+/// Writes the `raftq.py` of a release to a new directory in `parent`, and returns that directory.
+pub fn unpack_python_file(release: &str, parent: &Path) -> PathBuf {
+    let dir = parent.join(release);
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("raftq.py"), gunzip(&release_dir(release).join("raftq.py.gz"))).unwrap();
+    dir
+}
+
+fn gunzip(file: &Path) -> Vec<u8> {
+    let output = Command::new("gzip").arg("-dc").arg(file).output().expect("gzip runs");
+    assert!(output.status.success(), "gzip -dc {}: {}", file.display(), output.status);
+    output.stdout
 }
 
 /// Reads `NAME HEX` lines. A name may have spaces in it.

@@ -11,9 +11,9 @@ Exit codes: 0 compatible, 1 a rule is violated, 2 the check could not run.
 from __future__ import annotations
 
 import argparse
+import gzip
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -34,7 +34,8 @@ def unpack(release: str, scratch: Path) -> Path:
     folder = scratch / release
     if not folder.exists():
         (folder / "file").mkdir(parents=True)
-        shutil.copy(RELEASES[release] / "raftq.py", folder / "file")
+        source = gzip.decompress((RELEASES[release] / "raftq.py.gz").read_bytes())
+        (folder / "file/raftq.py").write_bytes(source)
         archive = RELEASES[release] / "packages.tar.gz"
         subprocess.run(["tar", "xzf", archive, "-C", folder], check=True)
         # TypeScript takes everything below node_modules for another library.

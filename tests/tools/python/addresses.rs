@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::needs::{PYTHON, Test, python, tests};
 use crate::support::harness::{Cluster, until};
+use crate::support::released::unpack_python_file;
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -33,7 +34,7 @@ struct Python(Child);
 
 impl Python {
     /// Starts Python with the `raftq.py` in this folder of the repository.
-    fn start(folder: &str, args: &[&str]) -> Self {
+    fn start(folder: impl AsRef<Path>, args: &[&str]) -> Self {
         let python = python();
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut command = Command::new(python);
@@ -75,7 +76,8 @@ fn python_worker_and_idle_client_find_moved_nodes() {
 fn the_released_python_client_keeps_its_connection_and_follows_a_hint_to_a_new_node() {
     let mut cluster = Cluster::start("addresses released", 1, &["--slots", "0"]);
     let seed = cluster.addr(1).to_owned();
-    let mut client = Python::start("tests/released/43d448b", &["-c", SUBMITTER, &seed]);
+    let released = unpack_python_file("43d448b", cluster.dir());
+    let mut client = Python::start(released, &["-c", SUBMITTER, &seed]);
     let before = client.submit(1);
     let id = cluster.add_node();
     cluster.spawn_bare(id, &["--join", &seed]);

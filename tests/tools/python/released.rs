@@ -2,12 +2,12 @@
 //! for them run with today's Python code.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use crate::needs::{NODE_JS, PYTHON, Test, python, python_path, tests};
 use crate::support::harness::{Cluster, scratch};
-use crate::support::released::{release_dir, text};
+use crate::support::released::{path, release_dir, unpack_python_file};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -49,35 +49,35 @@ fn said(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), text(&output.stdout) + &text(&output.stderr))
 }
 
-/// Runs the program of 43d448b with the `raftq.py` in the directory `module`.
-fn run_program(name: &str, module: &str) {
+/// Runs the program of 43d448b with the `raftq.py` in the directory that `module` returns.
+/// `module` receives a temporary directory.
+fn run_program(module: impl FnOnce(&Path) -> PathBuf) {
     let mut python = interpreter();
-    let cluster = started(name);
-    // Pass the source, not the path, or Python would import the `raftq.py` next to the program.
-    let program = python.arg("-c").arg(text("program.py")).arg(cluster.addrs());
-    let output = program.env("PYTHONPATH", module).output().unwrap();
+    let cluster = started("released program");
+    let program = python.arg(path("program.py")).arg(cluster.addrs());
+    let output = program.env("PYTHONPATH", module(cluster.dir())).output().unwrap();
     assert!(output.status.success(), "{}", said(&output).1);
     assert_eq!(output.stdout, b"all is well\n");
 }
 
 fn python_file_of_43d448b_works_at_this_node() {
-    run_program("released python", release_dir("43d448b").to_str().unwrap());
+    run_program(|dir| unpack_python_file("43d448b", dir));
 }
 
 fn python_file_of_04e96b8_works_at_this_node() {
-    run_program("released python", release_dir("04e96b8").to_str().unwrap());
+    run_program(|dir| unpack_python_file("04e96b8", dir));
 }
 
 fn python_file_of_8e84b4f_works_at_this_node() {
-    run_program("released python", release_dir("8e84b4f").to_str().unwrap());
+    run_program(|dir| unpack_python_file("8e84b4f", dir));
 }
 
 fn python_file_of_4c6ec0e_works_at_this_node() {
-    run_program("released python", release_dir("4c6ec0e").to_str().unwrap());
+    run_program(|dir| unpack_python_file("4c6ec0e", dir));
 }
 
 fn python_program_of_43d448b_works_with_the_file_of_today() {
-    run_program("released program", python_path());
+    run_program(|_| python_path().into());
 }
 
 fn python_command_line_of_43d448b_works_at_this_node() {
@@ -99,12 +99,10 @@ fn python_command_line_of_4c6ec0e_works_at_this_node() {
 /// Runs the subcommands of a release's `raftq.py`.
 fn run_subcommands(release: &str) {
     let cluster = started("released verbs");
+    let file = unpack_python_file(release, cluster.dir()).join("raftq.py");
     let run = |args: &[&str]| {
         let mut command = interpreter();
-        command
-            .arg(release_dir(release).join("raftq.py"))
-            .args(args)
-            .env("RAFTQ_ADDRS", cluster.addrs());
+        command.arg(&file).args(args).env("RAFTQ_ADDRS", cluster.addrs());
         said(&command.output().unwrap())
     };
     let submit = |args: &[&str]| run(&[&["submit"], args].concat());
@@ -175,9 +173,8 @@ fn run_released_nodejs_package(release: &str) {
 }
 
 fn python_tasks(release: &str, search_path: &Path) -> Command {
-    let source = fs::read_to_string(release_dir(release).join("tasks.py")).unwrap();
     let mut python = interpreter();
-    python.arg("-c").arg(source).env("PYTHONPATH", search_path);
+    python.arg(release_dir(release).join("tasks.py")).env("PYTHONPATH", search_path);
     python
 }
 
