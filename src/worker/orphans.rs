@@ -164,7 +164,7 @@ pub fn end_survivors(notes: &Path) {
 /// may still be running commands on this host.
 pub(super) fn disown_copy(notes: &Path) {
     if secret_file::is_copy(notes) {
-        let _was_missing = fs::remove_file(notes.join(NOTE)).is_err();
+        let _was_missing = std::fs::remove_file(notes.join(NOTE)).is_err();
     }
 }
 
