@@ -49,7 +49,7 @@ class Faults:
             yield faults
 
     def plans(self) -> Iterator[list[tuple[str, list[Host]]]]:
-        nodes, workers = self.world.nodes, self.world.workers
+        nodes, workers = self.world.node_hosts, self.world.workers
         of_hosts, of_clusters, stops, full_stops = map(self.deck, (OF_HOSTS, OF_CLUSTERS, STOPS, STOPS))
 
         def some(count: int) -> list[Host]:
@@ -103,7 +103,7 @@ class Faults:
         for host, fault in zip(hosts, faults):
             fault.cuts_at = began if whom == "all" else min(began + LEFT_ALONE_S, lease_ends)
             host.start()
-        if hosts == self.world.nodes:
+        if hosts == self.world.node_hosts:
             # The workers outside stay, and their jobs must not pay for this stop either.
             faults += [Fault("no-cluster", it.name, began, cuts_at=lease_ends) for it in self.world.workers]
         return faults

@@ -67,7 +67,7 @@ def read_ends(world: World, record: Record) -> None:
 def read_history(world: World, record: Record) -> None:
     """Reads every change from the first entry on, up to a job that marks the end."""
     world.insist("submit", "--queue", "the-end", "--payload", "x")
-    with subprocess.Popen([*world.raftq, "watch", "--json", "--from", "1"], stdout=subprocess.PIPE) as watch:
+    with subprocess.Popen(world.command("watch", "--json", "--from", "1"), stdout=subprocess.PIPE) as watch:
         patience = threading.Timer(PATIENCE_S, watch.kill)
         patience.start()
         try:
@@ -86,7 +86,7 @@ def read_history(world: World, record: Record) -> None:
 def shut_down(world: World) -> list[str]:
     """Stops everything in order; returns what outlived the last job, or else the stop."""
     left = survivors(aim("both", world.hosts))
-    for hosts in (world.workers, world.nodes):
+    for hosts in (world.workers, world.node_hosts):
         send(SIGTERM, aim("itself", hosts))
         wait_stopped(hosts)
     return left or survivors([])

@@ -1,10 +1,8 @@
 """The processes of commands.py: nodes, workers, and whatever descends from them; no other process is ever signalled."""
 
 import ctypes
-import json
 import os
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -75,10 +73,10 @@ class Host:
 
     def start(self) -> None:
         self.started_at = time.time()
-        self.child = self.world.cluster.start(self.name, *self.argv)
+        self.child = self.world.start(self.name, *self.argv)
 
     def has_ended(self) -> bool:
-        return self.child.poll() is not None
+        return self.child.has_exited()
 
     def itself(self) -> list[Process]:
         process = None if self.has_ended() else Process.of(self.child.pid)
@@ -91,31 +89,33 @@ class Host:
         return [] if self.has_ended() else descendants(self.child.pid)
 
 
-class World:
+class World(cluster.Cluster):
     """A cluster on loopback, and workers that hand payloads to `command`."""
+
+    timeout_s = PATIENCE_S
 
     def __init__(self, program: str, count: int, folder: Path, command: list[str]) -> None:
         # Orphans stay descendants of this process, so that it finds whatever is left running.
         if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
             raise Stuck("this process cannot adopt orphans")
         both = ["--slots", str(SLOTS), "--grace", GRACE]
-        self.cluster = cluster.Cluster(program, count, folder, both)
-        self.raftq = self.cluster.command()
-        self.nodes = [Host(f"node-{number}", self.cluster.node_command(number), self) for number in self.cluster.ids]
-        worker = [*self.raftq, "worker", *both, "--queue", EXEC_QUEUE]
+        super().__init__(program, count, folder, both)
+        self.node_hosts = [Host(f"node-{number}", self.node_command(number), self) for number in self.ids]
+        worker = self.command("worker", *both, "--queue", EXEC_QUEUE)
         names = [f"exec-{number + 1}" for number in range(EXEC_WORKERS)]
         # The workers of the first release have no directory.
-        has_data = b"--data" in subprocess.run([program, "worker", "--help"], capture_output=True).stdout
+        has_data = "--data" in self.cli("worker", "--help")
         data = {name: ["--data", f"{folder}/data-{name}"] if has_data else [] for name in names}
         self.workers = [Host(name, [*worker, "--name", name, *data[name], "--exec", *command], self) for name in names]
-        self.hosts = self.nodes + self.workers
+        self.hosts = self.node_hosts + self.workers
         # Once this is set, no thread insists on an answer any more.
         self.is_given_up = False
 
     def ask(self, *args: str, given: str = "") -> list[dict[str, Any]] | None:
         """Returns the objects that a verb prints; None if it failed."""
-        done = self.cluster.call("--json", *args, input=given, timeout=PATIENCE_S)
-        return [json.loads(line) for line in done.stdout.splitlines()] if done.returncode == 0 else None
+        with suppress(Stuck):
+            return self.query(*args, input=given)
+        return None
 
     def insist(self, *args: str, given: str = "") -> list[dict[str, Any]]:
         end = time.monotonic() + PATIENCE_S

@@ -46,17 +46,17 @@ class Node:
 
     def __init__(self, cluster: "Cluster", addr: str, data: Path, flags: tuple[str, ...]) -> None:
         self.addr, self.data, self.flags = addr, data, flags
-        words = [cluster.kit.binary, "node", "--slots", "2", "--listen", addr, "--data", data, *flags]
-        self.process = cluster.kit.start(f"start-{len(cluster.nodes)}", *words)
+        words = [cluster.binary, "node", "--slots", "2", "--listen", addr, "--data", data, *flags]
+        self.process = cluster.start(f"start-{len(cluster.starts)}", *words)
         self.log, self.kill = self.process.log_path, self.process.kill
 
     def runs(self) -> bool:
-        return self.process.poll() is None
+        return not self.process.has_exited()
 
     def says(self, words: str) -> str:
         """Waits for a line of its log with these words, and returns it."""
-        until(f"{words!r} in {self.log}", lambda: not self.runs() or words in self.log.read_text())
-        lines = [line for line in self.log.read_text().splitlines() if words in line]
+        until(f"{words!r} in {self.log}", lambda: not self.runs() or words in self.process.log())
+        lines = [line for line in self.process.log().splitlines() if words in line]
         if not lines:
             raise Broken(f"a node has ended without {words!r}: {self.log}")
         return re.sub(r"^\[.*?\] ", "", lines[-1])
@@ -67,39 +67,38 @@ class Node:
         return f"exit {code}: {self.says(words)}"
 
 
-class Cluster:
+class Cluster(kit.Cluster):
     """Nodes that join and leave, and so have no fixed number or address."""
 
+    timeout_s = 2 * PATIENCE_S
+
     def __init__(self, program: str, folder: Path) -> None:
-        self.kit, self.folder = kit.Cluster(program, 3, folder), folder
-        self.nodes: list[Node] = []  # every start there was
+        super().__init__(program, 3, folder)
+        self.starts: list[Node] = []
 
     def found(self) -> None:
-        peers = ",".join(f"{id}={addr}" for id, addr in self.kit.peers.items())
-        for node in [self.start("--id", str(id), "--peers", peers, addr=addr) for id, addr in self.kit.peers.items()]:
+        peers = ",".join(f"{id}={addr}" for id, addr in self.peers.items())
+        for node in [self.launch("--id", str(id), "--peers", peers, addr=addr) for id, addr in self.peers.items()]:
             self.wait_role(node, *VOTER)
 
-    def start(self, *flags: str, addr: str = "", data: Path | None = None) -> Node:
+    def launch(self, *flags: str, addr: str = "", data: Path | None = None) -> Node:
         """Starts a node, at a new address and with a new directory unless they are given."""
         addr = addr or f"127.0.0.1:{kit.free_ports(1)[0]}"
-        self.nodes.append(Node(self, addr, data or self.kit.data(len(self.nodes)), flags))
-        return self.nodes[-1]
+        self.starts.append(Node(self, addr, data or self.data(len(self.starts)), flags))
+        return self.starts[-1]
 
     def join(self, *flags: str, addr: str = "", data: Path | None = None) -> Node:
-        return self.start("--join", self.addrs(), *flags, addr=addr, data=data)
+        return self.launch("--join", ",".join(self.seeds()), *flags, addr=addr, data=data)
 
     def again(self, node: Node) -> Node:
-        return self.start(*node.flags, addr=node.addr, data=node.data)
+        return self.launch(*node.flags, addr=node.addr, data=node.data)
 
-    def addrs(self) -> str:
-        return ",".join(dict.fromkeys(node.addr for node in self.nodes if node.runs()))
-
-    def ask(self, *words: str, at: str = "") -> "subprocess.CompletedProcess[str]":
-        return self.kit.call(*words, at=[at or self.addrs() or self.nodes[0].addr], timeout=2 * PATIENCE_S)
+    def seeds(self) -> list[str]:
+        return list(dict.fromkeys(node.addr for node in self.starts if node.runs())) or self.addrs[:1]
 
     def verb(self, code: int, *words: str) -> str:
         """Runs a verb of `cluster`, which must exit so; returns what it said."""
-        done = self.ask("cluster", *words)
+        done = self.call("cluster", *words)
         said = f"exit {done.returncode}: " + "; ".join((done.stdout + done.stderr).replace("raftq: ", "").splitlines())
         if done.returncode != code:
             raise Broken(f"cluster {' '.join(words)} should exit with {code}; {said}")
@@ -107,7 +106,7 @@ class Cluster:
 
     def members(self) -> list[dict[str, Any]]:
         """The members as the leader sees them; none if there is no leader."""
-        done = self.ask("cluster", "status", "--json", "--timeout", "2s")
+        done = self.call("cluster", "status", "--json", "--timeout", "2s")
         return list(json.loads(done.stdout)["nodes"]) if done.returncode == 0 else []
 
     def find(self, *roles: str, addr: str = "") -> tuple[str, Node]:
@@ -116,7 +115,7 @@ class Cluster:
 
         def look() -> bool:
             fit = [it for it in self.members() if it["role"] in roles and it["is_alive"] and addr in ("", it["addr"])]
-            found.extend((str(it["id"]), node) for it in fit for node in self.nodes if node.addr == it["addr"] and node.runs())
+            found.extend((str(it["id"]), node) for it in fit for node in self.starts if node.addr == it["addr"] and node.runs())
             return bool(found)
         until(f"a {' or '.join(roles)} {addr}", look)
         return found[0]
@@ -124,7 +123,7 @@ class Cluster:
     def wait_role(self, node: Node, *roles: str) -> str:
         """Waits until a node is ready in one of these roles; returns its id."""
         node.says("listens on")
-        until(f"{node.addr} is ready", lambda: self.ask("cluster", "ready", at=node.addr).returncode == 0)
+        until(f"{node.addr} is ready", lambda: self.call("cluster", "ready", at=[node.addr]).returncode == 0)
         return self.find(*roles, addr=node.addr)[0]
 
     def remove(self, id: str, node: Node) -> str:
@@ -149,7 +148,7 @@ class Load:
 
     def submit(self, words: list[str], pause_s: float, acknowledged: list[tuple[float, str]]) -> None:
         while not self.over.wait(pause_s):
-            done = self.cluster.ask("submit", *words)
+            done = self.cluster.call("submit", *words)
             if done.returncode == 0:
                 acknowledged.append((time.monotonic(), done.stdout.strip()))
             else:
@@ -187,7 +186,7 @@ class Load:
             raise Broken("there is nothing to check: no leader, or no command was acknowledged")
 
         def has_all(addr: str) -> bool:
-            listed = self.cluster.ask("list", "--stale", "--json", "--limit", "1000000", at=addr).stdout.splitlines()
+            listed = self.cluster.call("list", "--stale", "--json", "--limit", "1000000", at=[addr]).stdout.splitlines()
             return wanted.items() <= {job["id"]: job["status"] for job in map(json.loads, listed)}.items()
         until("every member has every acknowledged job", lambda: all(has_all(member["addr"]) for member in members))
         if idle := commands - set(self.effects.read_text().split()):
@@ -198,8 +197,8 @@ class Load:
 def blank(cluster: Cluster, load: Load) -> None:
     """The leader survives: a follower may lack the last acknowledged entries, as `recover` says."""
     id, survivor = cluster.find("leader")
-    name = json.loads(cluster.ask("cluster", "status", "--json").stdout)["cluster_id"]
-    lost = [node for node in cluster.nodes if node is not survivor]
+    name = json.loads(cluster.call("cluster", "status", "--json").stdout)["cluster_id"]
+    lost = [node for node in cluster.starts if node is not survivor]
     with load.step("two of three come back empty; recover on the third, --join on both, until they vote"):
         for node in lost:
             node.kill()
@@ -209,9 +208,7 @@ def blank(cluster: Cluster, load: Load) -> None:
             node.says(f"raftq recover DIR  on node {id}")
         for node in [*empty, survivor]:
             node.kill()
-        recovered = cluster.ask("recover", str(survivor.data), "--confirm", name, at=survivor.addr)
-        if recovered.returncode != 0:
-            raise Broken(f"recover has failed: {recovered.stderr}")
+        cluster.cli("recover", survivor.data, "--confirm", name, at=[survivor.addr])
         cluster.again(survivor)
         for node in [cluster.join(*node.flags, addr=node.addr, data=node.data) for node in lost]:
             cluster.wait_role(node, *VOTER)
@@ -226,7 +223,7 @@ def replace(cluster: Cluster, load: Load) -> None:
         new.says("has finished healing")
     new.kill()
     with load.step(f"the old directory is put back with its old command line, until it exits with {RETIRED}"):
-        cluster.start(*old.flags, addr=old.addr, data=kept).ends(RETIRED, "was replaced")
+        cluster.launch(*old.flags, addr=old.addr, data=kept).ends(RETIRED, "was replaced")
     shutil.rmtree(new.data)
     until(f"node {id} is missed", lambda: any(not member["is_alive"] for member in cluster.members()))
     with load.step(f"node {id} is replaced after the leader has missed it, until it votes"):
@@ -344,7 +341,7 @@ def main() -> int:
     finally:
         if load:
             load.over.set()
-        cluster.kit.close()
+        cluster.close()
     shutil.rmtree(cluster.folder, ignore_errors=True)
     return 0
 
