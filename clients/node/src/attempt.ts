@@ -147,8 +147,8 @@ export interface Host extends StepHost {
   log(text: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
-  /** Called at the first use of a step or cursor. `signal` aborts when saves must stop. */
-  checkpoints(signal: AbortSignal): CheckpointStore;
+  /** Called at the first use of a step or cursor. */
+  checkpoints(scope: StepScope): CheckpointStore;
   /** Records a change of the assignment. */
   revised?(budget: RetryBudget): void;
   /** Records why the job is left to another worker. */
@@ -279,19 +279,25 @@ interface Lifetime {
 }
 
 /** Runs `action`, and then waits for the steps that it has left behind. */
-async function withSteps<T>(life: Lifetime, host: Host, action: () => Promise<T>): Promise<T> {
+async function withSteps<T>(
+  life: Lifetime,
+  host: Host,
+  action: () => Promise<T>,
+  isInHooks = false,
+): Promise<T> {
   let ending: Ending = 'threw';
   try {
     const result = await action();
     ending = 'returned';
     return result;
   } finally {
-    const { scope } = life;
-    // The hooks must not see an outcome that is discarded.
-    const reason = scope && (await scope.unlessRequeued(() => scope.settle(ending)));
+    const reason = life.scope && (await life.scope.settle(ending, isInHooks));
     if (reason) {
       life.hasAbandonedStep = true;
       host.log(`[raftq: ${reason.message}]\n`);
+    } else if (isInHooks && ending === 'returned') {
+      // The hooks must not see a success that is discarded.
+      host.signal.throwIfAborted();
     }
   }
 }
@@ -304,7 +310,7 @@ function newCheckpoints(job: Assignment, host: Host, life: Lifetime, restored: (
     Object.assign(job, { retries_left, forgiven });
     host.revised?.({ retries_left, forgiven });
   };
-  return new Checkpoints(host.checkpoints(scope.signal), scope, {
+  return new Checkpoints(host.checkpoints(scope), scope, {
     loaded: (saved) => revise(job.retries_left, Math.max(1, ...saved.map((it) => it.attempt)) - 1),
     progressed: () => {
       revise(job.retries, job.attempt - 1);
@@ -431,17 +437,17 @@ async function callHandler(task: Served, job: Assignment, context: RunningJob, h
   }
 }
 
-/** Runs the attempt. Never rejects, and stays pending after `host.requeue()`. */
+/** Runs the attempt. Never rejects. */
 export async function runAttempt(app: Registry, job: Assignment, host: Host): Promise<Outcome> {
   let task: Served | undefined;
   const life: Lifetime = { isOver: false };
   try {
     const served = (task = taskOf(app, job));
     const context = newContext(job, served.name, host, life);
-    const handle = () => withSteps(life, host, () => callHandler(served, job, context, host));
+    const handle = () => callHandler(served, job, context, host);
     // The hooks enclose the handler's steps, and can also start their own.
-    const hooked = () => withSteps(life, host, () => around(app.runHooks, context, handle));
-    const run = app.runHooks.length > 0 ? hooked : handle;
+    const hooked = () => around(app.runHooks, context, () => withSteps(life, host, handle, true));
+    const run = () => withSteps(life, host, app.runHooks.length > 0 ? hooked : handle);
     return { output: await current.run({ context, host }, run) };
   } catch (thrown) {
     let error = thrown;

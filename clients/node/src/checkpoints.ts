@@ -104,33 +104,23 @@ export class Checkpoints {
     this.#owner = owner;
   }
 
-  step(name: string, work: unknown): Promise<unknown> {
-    return this.#scope.unlessRequeued(() => this.#step(name, work));
-  }
-
-  cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
-    return this.#scope.unlessRequeued(() => this.#cursor(name, initial));
-  }
-
-  async #step(name: string, work: unknown): Promise<unknown> {
+  async step(name: string, work: unknown): Promise<unknown> {
     const run = orFinal(() => handlerFunction(work, 'job.step: `work`'));
     this.#scope.checkOpen();
     const value = await this.#scope.track(() => this.#stepValue(name, run));
-    return decode(label('step', name), value ?? (await this.#scope.interrupt()));
+    return decode(label('step', name), value);
   }
 
-  async #cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
+  async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
     const scope = this.#scope;
     const earlier = await this.#claim('cursor', name);
-    await scope.beforeItem(name);
     const what = label('cursor', name);
     let [last, version] = [earlier?.value, earlier?.version ?? 0];
     let previous: Promise<unknown> = Promise.resolve();
     const cursor = {
       value: decode(what, last ?? encode(what, initial)),
-      save: (given: unknown) => scope.unlessRequeued(async () => {
+      save: async (given: unknown) => {
         const value = encode(what, given);
-        scope.checkSavable();
         // The cluster rejects a save that a later one has overtaken.
         const saving = previous.then(async () => {
           await this.#save({ name, kind: 'cursor', value, version: ++version }, value !== last);
@@ -139,35 +129,33 @@ export class Checkpoints {
         });
         previous = saving.catch(() => undefined);
         await scope.track(() => saving.then(() => scope.checkMayContinue()));
-        await scope.beforeItem(name);
-      }),
+      },
     };
     return cursor;
   }
 
-  /** Returns a step's value as JSON, or nothing if the worker stops before the step. */
-  async #stepValue(name: string, run: () => unknown): Promise<string | undefined> {
+  /** Returns a step's value as JSON. */
+  async #stepValue(name: string, run: () => unknown): Promise<string> {
     const earlier = await this.#claim('step', name);
     if (earlier) {
       await this.#inOrder(earlier.position);
       return earlier.value;
     }
     const started = performance.now();
-    let value: string;
-    try {
-      // An earlier step may have blocked the event loop since the claim.
-      this.#scope.checkRunning();
-      if (this.#scope.mustInterrupt()) return undefined;
-      value = encode(label('step', name), await this.#scope.runStep(run));
-    } catch (error) {
-      this.#used.delete(name);
-      if (isObject(error) && !failedSteps.has(error)) failedSteps.set(error, name);
-      throw error;
-    }
-    const durationMs = Math.round(performance.now() - started);
-    await this.#save({ name, kind: 'step', value, durationMs }, true);
+    const work = async () => {
+      try {
+        return encode(label('step', name), await run());
+      } catch (error) {
+        this.#used.delete(name);
+        if (isObject(error) && !failedSteps.has(error)) failedSteps.set(error, name);
+        throw error;
+      }
+    };
+    const value = await this.#scope.runStep(work, (value) => {
+      const durationMs = Math.round(performance.now() - started);
+      return this.#save({ name, kind: 'step', value, durationMs }, true);
+    });
     if (this.#returning.length > 0) await this.#inOrder(Infinity);
-    this.#scope.checkRunning();
     return value;
   }
 
@@ -213,7 +201,8 @@ export class Checkpoints {
   }
 
   async #save(write: CheckpointWrite, isProgress: boolean): Promise<void> {
-    this.#scope.signal.throwIfAborted();
+    // After an abort, the value may be incomplete.
+    this.#scope.checkRunning();
     await this.#store.save(write);
     if (isProgress) this.#owner.progressed();
   }

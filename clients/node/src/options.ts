@@ -56,7 +56,10 @@ export type JobOptions = Optional<{
   backoffMax: Duration;
   /** Time limit of each attempt. */
   timeout: Duration;
-  /** How long a handler has to stop after `job.signal` aborts. Default 5 s. */
+  /**
+   * How long a handler has to stop after `job.signal` aborts. Default 5 s. In a shutdown, running
+   * steps can use the first half before the abort.
+   */
   killAfter: Duration;
   /**
    * How long an attempt may run without contact with the cluster: 3 s to 24 h, or `'auto'`, which

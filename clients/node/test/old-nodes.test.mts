@@ -1,6 +1,7 @@
 // Workflow actions and deploys through a relay that responds like a node of an earlier release.
 
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { after, test } from 'node:test';
 
 import { App, RetryAfter } from 'raftq';
@@ -27,20 +28,21 @@ test('without workflows, the actions reach the earlier jobs of a flow', async (t
   assert.equal((await app.queue('tasks').counts()).pending, 4);
 });
 
-test('a job gets the whole grace if its node does not mark interruption limits', async (t) => {
+test('a step gets no extra time if its node does not mark interruption limits', async (t) => {
   const relay = await startRelay(t, cluster.addrs[0] ?? '');
   relay.reshape = (body) => body.replaceAll('"has_interruption_limit"', '"unknown"');
   const app = new App({ addrs: relay.address, logger: quiet });
-  const task = app.task('unmarked', { queue: 'unmarked', lease: '5m' }, async (_: void, job) => {
-    await job.step('a', () => void stop());
-    await job.step('b', () => null);
-  });
+  const options = { queue: 'unmarked', lease: '5m', killAfter: '1h' };
+  const task = app.task('unmarked', options, (_: void, job) => job.step('a', async () => {
+    void stop();
+    await once(job.signal, 'abort');
+  }));
   const job = await task.submit();
   const stopped = latch();
   app.onStop(stopped.open);
-  const stop = work(t, app, { grace: '1m' });
+  const stop = work(t, app, { grace: 0 });
   await stopped.opened;
-  assert.equal((await job.info()).status, 'completed');
+  assert.equal((await job.info()).status, 'pending');
 });
 
 test('the worker counts delays itself if the cluster does not', async (t) => {

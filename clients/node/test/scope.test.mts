@@ -1,16 +1,15 @@
-// An attempt is a closed scope: no step outlives it, nothing leaks from it, and a deploy ends it
-// between two steps.
+// An attempt is a closed scope: it waits for its steps, and nothing leaks from it.
 
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { type TestContext, after, test } from 'node:test';
+import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
-import { Aborted, App, Final, type Job, type RunningJob, type TaskOptions } from 'raftq';
+import { App, Final, type Job } from 'raftq';
 
 import { failure, testBoth } from './behaviour.mjs';
 import { signalSelf } from './blocking-app.mjs';
@@ -90,13 +89,18 @@ testBoth({
     };
   },
 
-  'a step that succeeds after a timeout is saved, unless it has used the signal': (app, queue) => {
+  'nothing is saved after a timeout, however the code has learned of it': (app, queue) => {
     const options = { queue, timeout: 500, killAfter: '1m' };
     const inTime = new Set<string>();
     const task = app.task('late', options, async (_: void, job) => {
       const aborted = once(job.signal, 'abort').then(() => 'done');
       const { signal } = job;
+      const combined = AbortSignal.any([signal]);
+      const cursor = await job.cursor('rows', 0);
       const uses = {
+        flag: () => aborted,
+        polls: () => until('the abort', () => combined.aborted),
+        saves: () => aborted.then(() => cursor.save(1)),
         listens: () => once(signal, 'abort'),
         combines: () => once(AbortSignal.any([signal]), 'abort'),
         catches: () => aborted.then(job.throwIfAborted).catch(() => undefined),
@@ -106,7 +110,7 @@ testBoth({
         }).catch(() => 0),
       };
       await Promise.all([
-        job.step('whole', () => aborted),
+        aborted.then(() => cursor.save(2)),
         ...Object.entries(uses).map(([name, use]) => job.step(name, () => use().then(() => 1))),
       ]);
     });
@@ -117,7 +121,7 @@ testBoth({
         assert.match((await failure(each)).error ?? '', /timed out/);
         return inTime.has(each.id) ? each : undefined;
       });
-      assert.deepEqual(await saved(job), ['whole']);
+      assert.deepEqual(await saved(job), []);
     };
   },
 
@@ -189,192 +193,6 @@ test('a job that arrives while a handler polls does not inherit its context', as
   await busy.submit();
   work(t, app);
   assert.equal(await waiting.result(), 'none');
-});
-
-/** Runs a job through a deploy, which starts at the first call of `deploy`. */
-async function throughDeploy(
-  t: TestContext,
-  options: TaskOptions<void> & { queue: string },
-  grace: string,
-  handler: (job: RunningJob, deploy: () => void) => Promise<unknown>,
-): Promise<{ job: Job; atExit: string[] }> {
-  const app = new App({ logger: quiet });
-  const task = app.task('deployed', { killAfter: '1m', ...options }, async (_: void, job) => {
-    await handler(job, () => void stop());
-  });
-  const job = await task.submit();
-  const stopped = latch();
-  app.onStop(stopped.open);
-  const stop = work(t, app, { grace });
-  await stopped.opened;
-  const atExit = await saved(job);
-  work(t, app);
-  await job.result();
-  return { job, atExit };
-}
-
-test('a stopping worker finishes the running steps, and starts no other', async (t) => {
-  const runs: string[] = [];
-  const { job, atExit } = await throughDeploy(t, { queue: 'steps' }, '1m', (job, deploy) => {
-    const branch = async (name: string, ms: number) => {
-      await job.step(`${name}1`, async () => {
-        await sleep(ms, undefined, { signal: job.signal });
-        deploy();
-        await job.step(`${name}-nested`, () => runs.push(`${name}1`));
-      });
-      await job.step(`${name}2`, () => runs.push(`${name}2`));
-    };
-    return Promise.all([branch('a', 0), branch('b', 300)]);
-  });
-  assert.deepEqual(atExit.sort(), ['a-nested', 'a1', 'b-nested', 'b1']);
-  assert.deepEqual([runs.sort(), (await job.info()).attempt], [['a1', 'a2', 'b1', 'b2'], 1]);
-});
-
-test('a stopping worker ends a loop after a save', async (t) => {
-  const rows: unknown[] = [];
-  await throughDeploy(t, { queue: 'cursor' }, '1m', async (job, deploy) => {
-    rows.push('start');
-    for (const cursor = await job.cursor('rows', 0); cursor.value < 3;) {
-      if (rows.push(cursor.value) === 3) deploy();
-      await cursor.save(cursor.value + 1);
-    }
-  });
-  assert.deepEqual(rows, ['start', 0, 1, 'start', 2]);
-});
-
-test('a stopping worker lets a loop in a parallel branch reach its save', async (t) => {
-  const items: string[] = [];
-  const { atExit } = await throughDeploy(t, { queue: 'loops' }, '1m', async (job, deploy) => {
-    const cursors = await Promise.all([job.cursor('quick', 0), job.cursor('slow', 0)]);
-    await Promise.all(cursors.map(async (cursor, index) => {
-      while (cursor.value < 2) {
-        items.push(`${index}.${cursor.value}`);
-        deploy();
-        await sleep(index * 300);
-        await cursor.save(cursor.value + 1);
-      }
-    }));
-  });
-  assert.deepEqual(atExit.sort(), ['quick', 'slow']);
-  assert.deepEqual(items.sort(), ['0.0', '0.1', '1.0', '1.1']);
-});
-
-test('a step that outlasts the grace is saved within killAfter', async (t) => {
-  let runs = 0;
-  await throughDeploy(t, { queue: 'outlasts' }, '0s', (job, deploy) => {
-    const aborted = once(job.signal, 'abort');
-    return job.step('slow', async () => {
-      deploy();
-      if (++runs === 1) await aborted;
-    });
-  });
-  assert.equal(runs, 1);
-});
-
-test('an at-most-once job keeps running its steps in the grace', async (t) => {
-  const options = { queue: 'once', atMostOnce: true };
-  const { atExit } = await throughDeploy(t, options, '1m', async (job, deploy) => {
-    await job.step('a', deploy);
-    await job.step('b', () => null);
-  });
-  assert.deepEqual(atExit, ['a', 'b']);
-});
-
-test('a job with an interruption limit keeps running its steps in the grace', async (t) => {
-  const app = new App({ logger: quiet });
-  app.task('limited', { queue: 'limited' }, async (_: unknown, job) => {
-    await job.step('a', () => void stop());
-    await job.step('b', () => null);
-  });
-  const flags = ['--queue', 'limited', '--meta', 'task=limited', '--interruptions', '0'];
-  const id = await cluster.cli('submit', ...flags, '--payload', 'null');
-  const stopped = latch();
-  app.onStop(stopped.open);
-  const stop = work(t, app, { grace: '1m' });
-  await stopped.opened;
-  assert.equal((await app.job(id).info()).status, 'completed');
-});
-
-test('a deploy reaches no catch block, in any branch', async (t) => {
-  const events: string[] = [];
-  const late = latch();
-  await throughDeploy(t, { queue: 'refund', killAfter: 50 }, '1m', async (job, deploy) => {
-    const isFirst = events.length === 0;
-    const cursor = await job.cursor('rows', 0);
-    const branches = {
-      ship: () => job.step('charge', deploy).then(() => job.step('ship', () => null)),
-      step: () => late.opened.then(() => job.step('late', () => null)),
-      open: () => late.opened.then(() => job.cursor('other', 0)),
-      save: () => late.opened.then(() => cursor.save(1)),
-      wait: () => late.opened.then(job.throwIfAborted),
-    };
-    events.push('start');
-    if (!isFirst) late.open();
-    await Promise.all(Object.entries(branches).map(async ([name, branch]) => {
-      try {
-        await branch();
-        if (isFirst) events.push(`old ${name}`);
-      } catch {
-        events.push(`refund ${name}`);
-      }
-    }));
-  });
-  assert.deepEqual(events, ['start', 'start', 'old wait']);
-});
-
-test("a step's error during a deploy fails the attempt, and does not requeue it", async (t) => {
-  const app = new App({ logger: quiet });
-  const options = { queue: 'declined', ...patient };
-  const task = app.task('declined', options, async (_: void, job) => {
-    const waiting = latch();
-    const charge = job.step('charge', async () => {
-      await waiting.opened;
-      throw new Final('declined');
-    });
-    const ship = async () => {
-      await job.step('pack', () => void stop());
-      const next = job.step('ship', () => null);
-      // `ship` now waits for `charge`, in order to requeue the job.
-      await sleep(0);
-      waiting.open();
-      await next;
-    };
-    await Promise.all([charge, ship()]);
-  });
-  const job = await task.submit();
-  const stopped = latch();
-  app.onStop(stopped.open);
-  const stop = work(t, app, { grace: '1m' });
-  await stopped.opened;
-  const { status, error } = await job.info();
-  assert.deepEqual([status, error, await saved(job)], ['failed', 'Final: declined', ['pack']]);
-});
-
-test("a requeued attempt's signal aborts when the grace ends", async (t) => {
-  const signals: AbortSignal[] = [];
-  await throughDeploy(t, { queue: 'signal' }, '1s', async (job, deploy) => {
-    signals.push(job.signal);
-    await job.step('a', deploy);
-    await job.step('b', () => null);
-  });
-  await until('the abort', () => signals[0]?.aborted === true);
-  assert.ok(signals[0]?.reason instanceof Aborted);
-});
-
-test('a requeued handler keeps no memory', async (t) => {
-  setFlagsFromString('--expose-gc');
-  const collect = runInNewContext('gc') as () => void;
-  const kept: WeakRef<object>[] = [];
-  await throughDeploy(t, { queue: 'memory' }, '1m', async (job, deploy) => {
-    const data = { rows: [1] };
-    kept.push(new WeakRef(data));
-    await job.step('a', deploy);
-    await job.step('b', () => data.rows);
-  });
-  await until('the collection', () => {
-    collect();
-    return kept.length === 2 && kept.every((it) => it.deref() === undefined);
-  });
 });
 
 test('a worker starts no job after a signal that arrived during a blocking handler', async () => {

@@ -10,7 +10,7 @@ import { JobLog } from '../job-log.js';
 import { type Grant, devicesOf } from '../resources.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS, abortAfterMs } from './lease.js';
 import type { Logged } from './live-logs.js';
-import { PULSE_MS, type Settings, type ToRunner } from './messages.js';
+import { PULSE_MS, SHUTDOWN_MESSAGE, type Settings, type ToRunner } from './messages.js';
 import type { AttemptId, Reporter } from './reporter.js';
 
 /** Maximum number of jobs in one heartbeat. */
@@ -34,6 +34,8 @@ interface Attempt {
    * abort, or the wait for rejections after the handler has returned.
    */
   deadline: number;
+  /** When the grace period ended. The running steps and the cleanup share `killAfter` from then. */
+  overdueAt?: number;
   aborted?: { why: Cause; message: string };
 }
 
@@ -227,7 +229,7 @@ export class Attempts {
     const attempt = this.#running.get(key) ?? this.#waiting.get(key);
     if (!attempt || attempt.aborted) return;
     attempt.aborted = { why, message };
-    attempt.deadline = performance.now() + killAfterMs(attempt);
+    attempt.deadline = (attempt.overdueAt ?? performance.now()) + killAfterMs(attempt);
     if (this.#waiting.delete(key)) this.#skip(attempt, message);
     else this.#owner.send({ type: 'abort', key, ...abortReason(why, message) });
   }
@@ -235,6 +237,19 @@ export class Attempts {
   abortAll(why: AbortCause, message: string): void {
     for (const key of [...this.#waiting.keys(), ...this.#running.keys()]) {
       this.abort(key, why, message);
+    }
+  }
+
+  /** Called at every tick after the grace period. Running steps get half of `killAfter`. */
+  abortOverdue(): void {
+    const now = performance.now();
+    for (const attempt of [...this.#waiting.values(), ...this.#running.values()]) {
+      const { key, job, startedAt, overdueAt } = attempt;
+      const isLimited = job.at_most_once === true || job.has_interruption_limit !== false;
+      const waitMs = isLimited || startedAt === undefined ? 0 : killAfterMs(attempt) / 2;
+      attempt.overdueAt ??= now;
+      if (now >= attempt.overdueAt + waitMs) this.abort(key, 'shutdown', SHUTDOWN_MESSAGE);
+      else if (overdueAt === undefined) this.#owner.send({ type: 'overdue', key });
     }
   }
 
@@ -271,11 +286,8 @@ export class Attempts {
         this.abort(key, 'timeout', timeoutMessage(job));
         continue;
       }
-      const advice = this.#owner.silenceMs() >= GIVE_UP_MS
-        ? 'the cluster is unreachable, so the handler may be waiting for a save'
-        : 'pass job.signal to everything that the handler awaits';
-      const message =
-        `${label(job)} is still running after its abort (${aborted.message}): ${advice}`;
+      const message = `${label(job)} is still running after its abort (${aborted.message}): ` +
+        'pass job.signal to everything that the handler awaits';
       this.#owner.send({ type: 'warn', message });
       attempt.log.append(`[raftq: ${message}]\n`);
       this.#running.delete(key);

@@ -19,7 +19,7 @@ export class ClusterStore implements CheckpointStore {
   readonly #warn: (message: string) => void;
   #hasWarned = false;
 
-  /** `signal` must abort when the attempt is withdrawn or has ended. */
+  /** `signal` must abort when the attempt is aborted or has ended. */
   constructor(
     transport: Transport,
     job: Assignment,

@@ -15,6 +15,8 @@ import type { Grant } from '../resources.js';
 /** How often the runner shows that its event loop is turning. It also does so after a handler. */
 export const PULSE_MS = 250;
 
+export const SHUTDOWN_MESSAGE = 'the worker is shutting down';
+
 export interface Settings {
   connection: Connection;
   name: string;
@@ -40,8 +42,8 @@ export type ToProtocol =
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'revised'; key: string; budget: RetryBudget }
   | { type: 'finished'; key: string; outcome: Outcome }
-  /** The attempt ends between two steps, because the worker is stopping. */
-  | { type: 'interrupted'; key: string; message: string }
+  /** The runner has aborted an overdue attempt. */
+  | { type: 'interrupted'; key: string }
   | { type: 'uncaught'; key: string; message: string }
   /** `hasSuspects`: the process must exit after an error that any running job may have caused. */
   | { type: 'stop'; graceMs: number; hasSuspects?: boolean };
@@ -50,6 +52,8 @@ export type ToRunner =
   /** One message, so that the jobs finish together and can share a report. */
   | { type: 'start'; jobs: Assignment[] }
   | { type: 'abort'; key: string; why: AbortCause; message: string }
+  /** The grace period has ended. The runner aborts the attempt once no step is running. */
+  | { type: 'overdue'; key: string }
   | { type: 'info' | 'warn'; message: string }
   /** `timeout` is set if the attempt has failed for that reason. */
   | { type: 'failed'; message: string; attempt: FailedAttempt; timeout: string | undefined }

@@ -14,7 +14,7 @@ import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS } from './lease.js';
 import { LiveLogs } from './live-logs.js';
-import type { Settings, ToProtocol, ToRunner } from './messages.js';
+import { SHUTDOWN_MESSAGE, type Settings, type ToProtocol, type ToRunner } from './messages.js';
 import { type Registered, Registrar, type Withdrawn } from './registrar.js';
 import { type Refill, Reporter } from './reporter.js';
 
@@ -150,7 +150,7 @@ export class Protocol {
       case 'finished':
         return this.#attempts.finished(message.key, message.outcome);
       case 'interrupted':
-        return this.#attempts.abort(message.key, 'shutdown', message.message);
+        return this.#attempts.abort(message.key, 'shutdown', SHUTDOWN_MESSAGE);
       case 'uncaught':
         return this.#attempts.uncaught(message.key, message.message);
       case 'stop':
@@ -239,7 +239,8 @@ export class Protocol {
     if (now >= (this.#graceEnd ?? Infinity)) {
       // A release costs nothing, so the job that caused the error would keep crashing workers.
       if (this.#hasSuspects) this.#attempts.abandon();
-      this.#attempts.abortAll('shutdown', 'the worker is shutting down');
+      if (this.#hasSuspects || this.#error) this.#attempts.abortAll('shutdown', SHUTDOWN_MESSAGE);
+      else this.#attempts.abortOverdue();
     }
     this.#attempts.checkDeadlines();
     if (this.#isStopping) return;

@@ -9,17 +9,18 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { MessageChannel, Worker, receiveMessageOnPort } from 'node:worker_threads';
 
 import {
-  type Assignment, DECLINED_MS, type Host, type Input, type Outcome, type Uncaught, failedAttempt,
-  label, runAttempt, whyDeclined,
+  type Assignment, DECLINED_MS, type Input, type Outcome, type Uncaught, failedAttempt, label,
+  runAttempt, whyDeclined,
 } from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError } from '../errors.js';
 import { META_APP, readInternal } from '../meta.js';
 import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
 import type { Registry } from '../registry.js';
+import type { StepScope } from '../step-scope.js';
 import { ClusterStore } from './checkpoint-store.js';
 import {
-  PULSE_MS, type Settings, type ThreadData, type ToProtocol, type ToRunner,
+  PULSE_MS, SHUTDOWN_MESSAGE, type Settings, type ThreadData, type ToProtocol, type ToRunner,
 } from './messages.js';
 import { Outbox } from './outbox.js';
 import { StartQueue } from './start-queue.js';
@@ -67,15 +68,13 @@ class Runner {
   readonly #transport: Transport;
   readonly #channel = new MessageChannel();
   readonly #aborts = new Map<string, AbortController>();
+  /** The attempts that use steps or cursors. */
+  readonly #scopes = new WeakMap<AbortController, StepScope>();
   readonly #warnings = new Set<string>();
   readonly #starts = new StartQueue();
   /** Handlers call `#poll`, and their context must not reach the code of other attempts. */
   readonly #context = new AsyncResource('raftq.worker');
   #isStopping = false;
-  /** When the grace period ends, on the clock of `performance.now()`. */
-  #graceEndMs = Infinity;
-  /** The process exits after an error that any running job may have caused. */
-  #hasSuspects = false;
   #isPulseScheduled = false;
   #finish: (error?: Error) => void = () => undefined;
 
@@ -92,8 +91,6 @@ class Runner {
 
   stop(graceMs: number, hasSuspects = false): void {
     this.#isStopping = true;
-    this.#graceEndMs = Math.min(this.#graceEndMs, performance.now() + graceMs);
-    this.#hasSuspects ||= hasSuspects;
     this.send({ type: 'stop', graceMs, hasSuspects });
   }
 
@@ -129,6 +126,9 @@ class Runner {
         break;
       case 'abort':
         this.#aborts.get(message.key)?.abort(new Aborted(message.why, message.message));
+        break;
+      case 'overdue':
+        this.#abortAfterSteps(message.key);
         break;
       case 'info':
         monitor.logger.info(message.message);
@@ -194,44 +194,39 @@ class Runner {
     this.#noteOtherApp(job);
     this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
-    let finish: (outcome: Outcome) => void;
-    const host: Host = {
+    const outcome = await runAttempt(this.#app, job, {
       signal,
       poll: () => this.#poll(),
       abort: (reason) => {
         this.#app.monitor.warn(`${label(job)}: ${reason.message}`);
         abort.abort(reason);
       },
-      requeue: () => finish(this.#requeue(key, abort)),
-      // A requeue could fail a limited job, and would let a suspect crash workers for free.
-      isStopping: () =>
-        this.#isStopping && !this.#hasSuspects && !job.at_most_once &&
-        job.has_interruption_limit === false,
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
-      checkpoints: (until) =>
-        new ClusterStore(this.#transport, job, until, (text) => this.#app.monitor.warn(text)),
+      checkpoints: (scope) => {
+        this.#scopes.set(abort, scope);
+        const warn = (text: string) => this.#app.monitor.warn(text);
+        return new ClusterStore(this.#transport, job, scope.signal, warn);
+      },
       revised: (budget) => this.send({ type: 'revised', key, budget }),
       declined: (reason) => this.#noteDeclined(job, reason),
       uncaught: (error) => this.#uncaught(key, job, outbox, error),
-    };
-    const outcome = await new Promise<Outcome>((resolve) => {
-      finish = resolve;
-      void runAttempt(this.#app, job, host).then(resolve);
     });
     outbox.flush();
     return outcome;
   }
 
-  /** Ends an attempt between steps. Its signal aborts only after the grace, as in any shutdown. */
-  #requeue(key: string, abort: AbortController): Outcome {
-    const message = 'the worker is shutting down';
-    this.#aborts.delete(key);
-    this.send({ type: 'interrupted', key, message });
-    const leftMs = Math.max(this.#graceEndMs - performance.now(), 0);
-    setTimeout(() => abort.abort(new Aborted('shutdown', message)), leftMs).unref();
-    return { error: message };
+  #abortAfterSteps(key: string): void {
+    const abort = this.#aborts.get(key);
+    if (!abort) return;
+    const interrupt = this.#context.bind(() => {
+      this.send({ type: 'interrupted', key });
+      abort.abort(new Aborted('shutdown', SHUTDOWN_MESSAGE));
+    });
+    const scope = this.#scopes.get(abort);
+    if (scope) scope.stop(interrupt);
+    else interrupt();
   }
 
   #uncaught(key: string, job: Assignment, outbox: Outbox, uncaught: Uncaught): boolean {
