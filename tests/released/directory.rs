@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{scratch, until};
 use crate::support::ports::free_addr;
 use crate::support::released::release_dir;
@@ -55,7 +56,7 @@ impl World {
     fn start(&mut self) {
         until("the node has its port", || {
             let log = self.dir.join("node.log");
-            let node = Command::new(env!("CARGO_BIN_EXE_raftq"))
+            let node = Command::new(raftq_binary())
                 .arg("node")
                 .args(self.args())
                 .arg("--data")
@@ -94,7 +95,7 @@ impl World {
     fn raftq(&self, args: &[&str]) -> Output {
         let args_of_node = self.args();
         let listen = args_of_node.iter().position(|arg| arg == "--listen").unwrap();
-        Command::new(env!("CARGO_BIN_EXE_raftq"))
+        Command::new(raftq_binary())
             .args(args)
             .env("RAFTQ_ADDRS", &args_of_node[listen + 1])
             .stdin(Stdio::null())
@@ -281,6 +282,11 @@ fn directory_of_4c6ec0e_opens_intact_across_restarts() {
     check_across_restarts("4c6ec0e", 4);
 }
 
+#[test]
+fn directory_of_87a25dc_opens_intact_across_restarts() {
+    check_across_restarts("87a25dc", 9);
+}
+
 fn check_across_restarts(release: &str, large_jobs: usize) {
     let mut world = World::new(release, "released directory");
     for _ in 0..2 {
@@ -310,6 +316,13 @@ fn backup_of_4c6ec0e_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 118, "level": 8, "jobs": 4034, "crons": 5, "tokens": 2});
     check_backup("4c6ec0e", &summary, 4);
+}
+
+#[test]
+fn backup_of_87a25dc_is_restored_intact() {
+    let summary =
+        serde_json::json!({"index": 131, "level": 9, "jobs": 4045, "crons": 5, "tokens": 2});
+    check_backup("87a25dc", &summary, 9);
 }
 
 fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
@@ -344,6 +357,11 @@ fn directory_of_8e84b4f_is_healthy_to_the_doctor() {
 #[test]
 fn directory_of_4c6ec0e_is_healthy_to_the_doctor() {
     check_with_doctor("4c6ec0e", (93, 119));
+}
+
+#[test]
+fn directory_of_87a25dc_is_healthy_to_the_doctor() {
+    check_with_doctor("87a25dc", (111, 132));
 }
 
 /// Checks that `doctor` finds a healthy log with these first and last indexes, and changes nothing.

@@ -16,19 +16,24 @@ pub(crate) fn tests() -> Vec<Test> {
             python_file_of_04e96b8_works_at_this_node,
             python_file_of_8e84b4f_works_at_this_node,
             python_file_of_4c6ec0e_works_at_this_node,
+            python_file_of_87a25dc_works_at_this_node,
             python_program_of_43d448b_works_with_the_file_of_today,
             python_command_line_of_43d448b_works_at_this_node,
             python_command_line_of_04e96b8_works_at_this_node,
             python_command_line_of_8e84b4f_works_at_this_node,
             python_command_line_of_4c6ec0e_works_at_this_node,
+            python_command_line_of_87a25dc_works_at_this_node,
             python_package_of_8e84b4f_runs_tasks,
             python_package_of_4c6ec0e_runs_tasks,
+            python_package_of_87a25dc_runs_tasks,
             python_tasks_of_8e84b4f_run_with_the_current_package,
             python_tasks_of_4c6ec0e_run_with_the_current_package,
+            python_tasks_of_87a25dc_run_with_the_current_package,
         }
         [NODE_JS] => {
             nodejs_package_of_8e84b4f_runs_tasks,
             nodejs_package_of_4c6ec0e_runs_tasks,
+            nodejs_package_of_87a25dc_runs_tasks,
         }
     }
 }
@@ -76,6 +81,10 @@ fn python_file_of_4c6ec0e_works_at_this_node() {
     run_program(|dir| unpack_python_file("4c6ec0e", dir));
 }
 
+fn python_file_of_87a25dc_works_at_this_node() {
+    run_program(|dir| unpack_python_file("87a25dc", dir));
+}
+
 fn python_program_of_43d448b_works_with_the_file_of_today() {
     run_program(|_| python_path().into());
 }
@@ -94,6 +103,10 @@ fn python_command_line_of_8e84b4f_works_at_this_node() {
 
 fn python_command_line_of_4c6ec0e_works_at_this_node() {
     run_subcommands("4c6ec0e");
+}
+
+fn python_command_line_of_87a25dc_works_at_this_node() {
+    run_subcommands("87a25dc");
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
@@ -138,6 +151,10 @@ fn python_package_of_4c6ec0e_runs_tasks() {
     run_released_python_package("4c6ec0e");
 }
 
+fn python_package_of_87a25dc_runs_tasks() {
+    run_released_python_package("87a25dc");
+}
+
 fn python_tasks_of_8e84b4f_run_with_the_current_package() {
     run_current_python_package("8e84b4f");
 }
@@ -146,12 +163,20 @@ fn python_tasks_of_4c6ec0e_run_with_the_current_package() {
     run_current_python_package("4c6ec0e");
 }
 
+fn python_tasks_of_87a25dc_run_with_the_current_package() {
+    run_current_python_package("87a25dc");
+}
+
 fn nodejs_package_of_8e84b4f_runs_tasks() {
     run_released_nodejs_package("8e84b4f");
 }
 
 fn nodejs_package_of_4c6ec0e_runs_tasks() {
     run_released_nodejs_package("4c6ec0e");
+}
+
+fn nodejs_package_of_87a25dc_runs_tasks() {
+    run_released_nodejs_package("87a25dc");
 }
 
 fn run_released_python_package(release: &str) {
