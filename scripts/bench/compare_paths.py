@@ -273,7 +273,15 @@ def array_rate(folder: Path, command: Sequence[str]) -> Figures:
     return figures
 
 
+def has_run_and_arrays(setup: Setup) -> bool:
+    """Both are new in 0.4.0, and --before can name an older binary."""
+    command = [setup.programs["raftq"], "run", "--help"]
+    return subprocess.run(command, capture_output=True).returncode == 0
+
+
 def raftq_array_rate(setup: Setup) -> Figures:
+    if not has_run_and_arrays(setup):
+        return batch_array_rate(setup)
     with raftq_cluster(setup) as cluster:
         flags = ["--here", "--array", f"0-{COMMANDS - 1}", "--stdout", "out/{index}"]
         element = ["sh", "-c", "echo $0", "{index}"]
@@ -304,7 +312,8 @@ def result_latency(folder: Path, command: Sequence[str]) -> Figures:
     return {"result_ms": statistics.median(samples), "other_cores": meter.other_cores()}
 
 
-def raftq_result_latency(setup: Setup, words: Sequence[str] = ("run",)) -> Figures:
+def raftq_result_latency(setup: Setup) -> Figures:
+    words = ["run"] if has_run_and_arrays(setup) else ["submit", "--wait"]
     with raftq_cluster(setup) as cluster:
         return result_latency(setup.folder, cluster.command(*words, "--", "echo"))
 
@@ -522,7 +531,7 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
     "wait": {"raftq": wait_latency, "before": wait_latency},
     "run": {
         "raftq": raftq_result_latency,
-        "before": partial(raftq_result_latency, words=("submit", "--wait")),
+        "before": raftq_result_latency,
         "xargs": xargs_result_latency,
         "hyperqueue": partial(hyperqueue_figures, cell="run"),
     },
@@ -534,7 +543,7 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
     },
     "array": {
         "raftq": raftq_array_rate,
-        "before": batch_array_rate,
+        "before": raftq_array_rate,
         "xargs": xargs_array_rate,
         "hyperqueue": partial(hyperqueue_figures, cell="array"),
     },
