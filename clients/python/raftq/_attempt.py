@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
+import contextvars
+import decimal
 import json
 import logging
 import os
@@ -28,7 +30,7 @@ from ._core import (
     error_text,
     log,
 )
-from ._errors import AttemptEnded, WorkerStopping, is_consequence
+from ._errors import AttemptEnded, is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
 from ._logs import sink
@@ -48,7 +50,7 @@ _WAITING = ": waiting for another version"
 _GROUP = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
 
 # These say that a step was stopped or postponed, whatever `retry_on` lists.
-_NEVER_FINAL = (asyncio.CancelledError, AttemptEnded, RetryAfter, WorkerStopping)
+_NEVER_FINAL = (asyncio.CancelledError, AttemptEnded, RetryAfter)
 
 
 class Outcome(NamedTuple):
@@ -64,8 +66,6 @@ class Outcome(NamedTuple):
     """Whether this is a relay, or a failure handler that had nothing to do."""
     is_captured: bool = False
     """Whether the task's process has sent the failure to Sentry."""
-    has_yielded: bool = False
-    """Whether the attempt has ended between two steps, because its worker is stopping."""
     is_unstarted: bool = False
     """Whether the task was never called, because it had no process."""
     counts: bool = False
@@ -139,6 +139,14 @@ def previous_results(kind: str, inputs: Iterable[Map]) -> list[object]:
     return results
 
 
+def copy_of(variables: contextvars.Context) -> contextvars.Context:
+    """Returns the context variables for an attempt at a process task. Programs change the context
+    of `decimal` in place, so that is copied too."""
+    copy = variables.copy()
+    copy.run(lambda: decimal.setcontext(decimal.getcontext().copy()))
+    return copy
+
+
 def run_attempt(
     task: BaseTask[..., Any],
     context: Context,
@@ -165,15 +173,11 @@ def run_attempt(
                     context._end_steps()
             if reason := context._timeout_error():  # The hooks must not see a success.
                 raise TimeoutError(reason)
-            if context._has_yielded:
-                raise WorkerStopping
             result = _encode_result(task, value)
         return Outcome(result), None
     except BaseException as error:
         if os.getpid() != pid:  # The task forked, and this is its child.
             raise
-        if context._has_yielded:
-            return Outcome(has_yielded=True), None
         if context._late_errors:
             error = decisive_error(task, context, error)
         return failure(error, task._is_final, _has_retry(context)), error

@@ -71,9 +71,10 @@ class Context:
     """Whether the cluster can use a retry for a chosen delay. That needs level 9."""
     _kill_after: float = field(default=KILL_AFTER_MS / 1000, repr=False)
     _is_stopping: Callable[[], bool] = field(default=bool, repr=False)
+    """Whether the grace period is over, and the worker only waits for the running steps."""
     _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
-    _has_yielded: bool = field(default=False, repr=False, compare=False)
-    """Whether the attempt has ended between two steps, because its worker is stopping."""
+    _note_steps: Callable[[bool], object] = field(default=bool, repr=False, compare=False)
+    """Tells the worker whether a step is running."""
     _forgiven: int = field(default=0, repr=False, compare=False)
     """The number of attempts before the job's last known progress."""
     _steps_left_running: int = field(default=0, repr=False, compare=False)
@@ -90,7 +91,7 @@ class Context:
     def cancelled(self) -> bool:
         """Whether the attempt was cancelled, timed out or moved to another worker."""
         ledger: Ledger | None = vars(self).get("_steps")
-        return ledger.scope.cancelled() if ledger else self._is_cancelled() or self._has_yielded
+        return self._is_cancelled() or ledger is not None and ledger.scope.is_abandoned()
 
     def progress(self, percent: float, note: str | None = None) -> None:
         """Reports progress, limited to 0 to 100, without blocking. Only the latest is sent."""
@@ -111,9 +112,8 @@ class Context:
         returns the value as the function's return hint restores it from JSON.
 
         A step runs at least once, and an exception is not saved. Raises Final for a repeated name
-        or a value that cannot be saved, and AttemptEnded, which a task should not catch. If the
-        worker is stopping, it ends the attempt with a BaseException, and the job resumes on another
-        worker. Waits while the cluster is unavailable.
+        or a value that cannot be saved, and AttemptEnded, which a task should not catch. Waits
+        while the cluster is unavailable.
         """
         result: T = self._ledger.step(name, function, args, kwargs)
         return result
@@ -164,6 +164,7 @@ class Context:
             _is_cancelled=bool,
             _is_stopping=bool,
             _is_overdue=bool,
+            _note_steps=bool,
             _report_progress=_ignore_progress,
             _timeout_error=_no_timeout,
             _store=NoStore(),

@@ -52,11 +52,7 @@ class AttemptEnded(Exception):
 
 
 class WorkerStopping(BaseException):
-    """Unwinds a task between two steps. Nothing has failed, and another worker continues the job,
-    so `except Exception` must not start the task's error handling."""
-
-    def __str__(self) -> str:
-        return "the worker is stopping, so another worker continues the job"
+    """Never raised. Programs written for 0.4.0 may import it."""
 
 
 class JobFailed(Exception):

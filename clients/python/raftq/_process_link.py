@@ -59,6 +59,9 @@ class Link:
     def progress(self, percent: int, note: str | None) -> None:
         self._send("progress", (percent, note))
 
+    def note_steps(self, is_running: bool) -> None:
+        self._send("steps", is_running)
+
     def read(self) -> list[Map]:
         return list(self._call(None))
 
@@ -98,6 +101,9 @@ class Link:
 
 def respond(context: Context, request: Write | None, check: Callable[[], None]) -> Response:
     """Serves a request in the worker. Meanwhile it calls `check`, which may raise."""
+    if request and request.kind == "step" and context._is_cancelled():
+        check()  # The process has not heard of the abort yet.
+        return None, AttemptEnded()
     ledger = context._ledger
     future = ledger.sender.submit(
         lambda: ledger.write(request) if request else list(ledger.read().values())

@@ -19,7 +19,7 @@ from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any
 
-from ._attempt import Outcome, captured, declined, failure, release, run_attempt
+from ._attempt import Outcome, captured, copy_of, declined, failure, release, run_attempt
 from ._context import Context
 from ._core import Job, Map, _StopSignals, log
 from ._event_loop import CANCEL_CHECK_S, EventLoop
@@ -96,7 +96,7 @@ class ProcessPool:
         try:
             if cause := child.wait_until_ready(job):
                 return self._failed_to_start(cause)
-            if job.cancelled() or job._worker._stops:
+            if job.cancelled():
                 is_intact = True  # It has no job, so its import may continue.
                 return Outcome(is_unstarted=True) if not job._timeout_error() else _KILLED
             self._pause_s = self._paused_until = 0.0
@@ -215,15 +215,15 @@ class _Child:
         self.is_ready = False  # Whether it has imported the application.
         self.is_reusable = True  # False once work of an attempt may remain in it.
         self.jobs = self.memory_bytes = 0
-        self._is_killed = self._was_cancelled = self._was_stopped = False
+        self._is_killed = self._was_cancelled = self._was_stopped = self._is_in_step = False
 
     def wait_until_ready(self, job: Job) -> Outcome | None:
-        """Returns the failure if the process cannot start. Gives up if the job should not start."""
+        """Returns the failure if the process cannot start. Gives up if the attempt ends."""
         if self.is_ready:
             return None
         with job._untimed():
             try:
-                while not self.is_ready and not job.cancelled() and not job._worker._stops:
+                while not self.is_ready and not job.cancelled():
                     if message := self._receive():
                         if message[0] == "failed":
                             return Outcome(*message[1])
@@ -242,6 +242,8 @@ class _Child:
         """Raises EOFError or OSError if the process dies, and _Overdue if it must be killed."""
         self.jobs += 1
         request = _identity(task), context._detached(), previous, context._store.is_new
+        self._is_in_step = False
+        context._note_steps(True)  # The process can start a step until it has heard of a stop.
         self._connection.send(request)
         while True:
             self._notify(context)
@@ -256,6 +258,10 @@ class _Child:
                 context.progress(*value)
             elif kind == "checkpoint":
                 self._connection.send(respond(context, value, lambda: self._notify(context)))
+            elif kind == "steps":
+                self._is_in_step = value
+                if self._was_stopped:
+                    context._note_steps(value)
             elif kind == "memory":
                 self.memory_bytes = value
             elif kind == "unfinished":
@@ -271,12 +277,11 @@ class _Child:
         return None
 
     def _notify(self, context: Context) -> None:
-        is_cancelled = context._is_cancelled()
-        # The process must know of a stop before the cancellation that results from it.
         if not self._was_stopped and context._is_stopping():
             self._was_stopped = True
             self._stop.send(None)
-        if is_cancelled:
+            context._note_steps(self._is_in_step)
+        if context._is_cancelled():
             if context._is_overdue():
                 raise _Overdue
             if not self._was_cancelled:
@@ -367,9 +372,10 @@ def _serve(
         stack.callback(loop.close)
         stack.enter_context(capturing())
         stack.enter_context(contextlib.suppress(EOFError))
+        variables = contextvars.copy_context()
         connection.send(("ready", None))
         while request := connection.recv():
-            outcome = contextvars.Context().run(_run_job, connection, *notices, loop, request)
+            outcome = copy_of(variables).run(_run_job, connection, *notices, loop, request)
             del request
             connection.send(("outcome", tuple(outcome)))
 
@@ -395,7 +401,8 @@ def _run_job(
     if task is None:
         return Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
     context._store = link = Link(connection, is_new)
-    context._report_progress, context._is_stopping = link.progress, stopping.is_set
+    context._report_progress = link.progress
+    context._is_stopping, context._note_steps = stopping.is_set, link.note_steps
     context._is_cancelled, context._timeout_error = cancelled.is_set, cancelled.text
     with attempt_scope():
         outcome, error = run_attempt(task, context, previous, loop, link.log)

@@ -10,7 +10,7 @@ import importlib
 import sys
 from collections.abc import Iterator
 from concurrent import futures
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ._context import Context
@@ -38,17 +38,6 @@ def query_thread(job: Context) -> Iterator[None]:
 
 def close_connections() -> None:
     """Closes the connections of this thread, if the application uses Django."""
-    if connections := _connections():
-        connections.close_all()
-
-
-def is_in_transaction() -> bool:
-    """Whether this thread is inside Django's `transaction.atomic()`."""
-    connections = _connections()
-    return bool(connections) and any(each.in_atomic_block for each in connections.all())
-
-
-def _connections() -> Any:
     database = sys.modules.get("django.db")
-    is_used = database and sys.modules["django.conf"].settings.configured
-    return database.connections if database and is_used else None
+    if database and sys.modules["django.conf"].settings.configured:
+        database.connections.close_all()

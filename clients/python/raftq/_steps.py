@@ -17,7 +17,6 @@ from ._checkpoints import Kind, Write, check_name
 from ._core import RETRY_AFTERS_MAX, Final, Map
 from ._errors import AttemptEnded
 from ._scope import Run, Scope
-from ._shield import Shield
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
 from ._threads import Threads
 from ._turns import Turns
@@ -58,11 +57,11 @@ class Ledger:
             return codec.decode(saved["value"])
         run = None
         try:  # A signal handler can raise anywhere, even in a `finally` or a context manager.
-            run = self.scope.start_step() or self.scope.yield_attempt()
-            result = self._call(run, codec, function, args, kwargs)
+            run = self.scope.start_step()
+            result = self._finished(run, codec, self._call(run, name, function, args, kwargs))
             self.write(result.write)
             self.scope.end(run)
-            return self._returned(run, result)
+            return result.value
         except BaseException as error:
             self._used.discard(name)
             if run:
@@ -77,22 +76,18 @@ class Ledger:
             if saved:
                 await self._wait_for_turn(saved["position"])
                 return codec.decode(saved["value"])
-            run = self.scope.start_step() or await self.scope.ayield_attempt()
+            run = await self.scope.astart_step()
             if function is asyncio.to_thread and args:
-                saving = await self._call_in_thread(run, codec, args[0], args[1:], kwargs)
+                value = await self._call_in_thread(run, name, args[0], args[1:], kwargs)
             else:
-                try:
-                    with self._ended_on_error(run):
-                        result = await self._acall(run, codec, function, args, kwargs)
-                    saving = self._save_step(run, result)
-                finally:
-                    if run.holds_cancellation:
-                        raise asyncio.CancelledError
-            result = await asyncio.wrap_future(saving)
+                value = await self._acall(run, name, function, args, kwargs)
+            with self._ended_on_error(run):
+                result = self._finished(run, codec, value)
+            await asyncio.wrap_future(self.save_later(run, lambda: self.write(result.write)))
             # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
             if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
                 await self._wait_for_turn(math.inf)
-            return self._returned(run, result)
+            return result.value
         except BaseException:
             self._used.discard(name)
             raise
@@ -100,7 +95,6 @@ class Ledger:
     def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
         codec = ValueCodec("cursor", name, hint_of_initial(initial) if hint is None else hint)
         saved = self._claim("cursor", name)
-        self.scope.note_loop(name)
         if saved:
             return Cursor(self, codec, codec.decode(saved["value"]), saved)
         return Cursor(self, codec, initial, {})
@@ -146,73 +140,54 @@ class Ledger:
         with self._ended_on_error(run):
             return self.sender.submit(save_and_end)
 
-    def _save_step(self, run: Run, result: _Result) -> Future[_Result]:
-        def save() -> _Result:
-            self.write(result.write)
-            return result
-
-        return self.save_later(run, save)
-
-    def _call(self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map) -> _Result:
-        value = None
-        if codec.name not in self._results:
-            with run.entered(), _NamingErrors(codec.name):
-                value = function(*args, **kwargs)
+    def _call(self, run: Run, name: str, function: Any, args: Any, kwargs: Map) -> object:
+        if name in self._results:
+            return None
+        with run.entered(), _NamingErrors(name):
+            value = function(*args, **kwargs)
         if inspect.iscoroutine(value):
             value.close()
-            raise Final(f"step {codec.name!r} is async: use `await job.astep(...)`")
-        return self._finished(run, codec, value)
+            raise Final(f"step {name!r} is async: use `await job.astep(...)`")
+        return value
 
-    async def _acall(
-        self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map
-    ) -> _Result:
-        value, run.task = None, asyncio.current_task()
-        cancellations = _cancellations(run)
+    async def _acall(self, run: Run, name: str, function: Any, args: Any, kwargs: Map) -> object:
+        if name in self._results:
+            return None
+        run.task = asyncio.current_task()
         try:
-            if codec.name not in self._results:
-                with run.entered(), _NamingErrors(codec.name):
-                    value = function(*args, **kwargs)
-                    if inspect.isawaitable(value):
-                        kill_after = self._context._kill_after
-                        value = await Shield(run, value, kill_after, self._is_withdrawn)
-            was_cancelled = _cancellations(run) != cancellations and not run.holds_cancellation
-            if was_cancelled and self._context._is_cancelled():
-                run.is_told = True  # The function has swallowed the CancelledError.
+            with self._ended_on_error(run), run.entered(), _NamingErrors(name):
+                value = function(*args, **kwargs)
+                return await value if inspect.isawaitable(value) else value
         finally:
             run.task = None
-        return self._finished(run, codec, value)
-
-    def _is_withdrawn(self) -> bool:
-        """Whether the job was cancelled or has lost its lease. A timeout and the end of the grace
-        period still allow saves."""
-        context = self._context
-        if not context._is_cancelled():
-            return False
-        return context._is_overdue() or not (context._is_stopping() or context._timeout_error())
 
     async def _call_in_thread(
-        self, run: Run, codec: ValueCodec, function: Any, args: Any, kwargs: Map
-    ) -> Future[_Result]:
-        """A cancellation cannot stop a thread, so the thread itself starts the save."""
-        gate: Future[None] = Future()
+        self, run: Run, name: str, function: Any, args: Any, kwargs: Map
+    ) -> object:
+        """A cancellation cannot stop a thread, so the attempt still waits for it. Its value is then
+        discarded, because the caller may have told it to stop early."""
+        thread: Future[None] = Future()
 
-        def call() -> Future[_Result]:
-            if not gate.set_running_or_notify_cancel():
-                raise AttemptEnded
-            with self._ended_on_error(run):
-                result = self._call(run, codec, function, args, kwargs)
-            return self._save_step(run, result)
+        def call() -> object:
+            if not thread.set_running_or_notify_cancel():
+                return None
+            try:
+                with self._ended_on_error(run):
+                    return self._call(run, name, function, args, kwargs)
+            finally:
+                thread.set_result(None)
 
         try:
             return await asyncio.to_thread(call)
-        finally:
-            if gate.cancel():
-                self.scope.end(run)
+        except BaseException:
+            thread.cancel()
+            thread.add_done_callback(lambda _: self.scope.end(run))
+            raise
 
     def _finished(self, run: Run, codec: ValueCodec, value: object) -> _Result:
         """Returns the step's first result, and admits its save."""
-        if run.is_told:
-            raise self.scope.ended()
+        if self._context._is_cancelled() or run.is_abandoned:  # It may have returned early.
+            raise AttemptEnded
         if codec.name not in self._results:
             duration_ms = round((time.monotonic() - run.started) * 1000)
             data = codec.encode(value)
@@ -220,11 +195,6 @@ class Ledger:
             self._results.setdefault(codec.name, _Result(write, codec.decode(data)))
         self.scope.start_save(run)
         return self._results[codec.name]
-
-    def _returned(self, run: Run, result: _Result) -> Any:
-        if not run.parent and self._context._is_cancelled():
-            raise AttemptEnded
-        return result.value
 
     async def _wait_for_turn(self, position: float) -> None:
         loop = asyncio.get_running_loop()
@@ -266,8 +236,7 @@ class Ledger:
         """Ends a run, and keeps its error if the task can no longer receive it. The error of an
         abandoned step may only be a result of its cancellation."""
         context = self._context
-        is_late = context._has_returned or run.holds_cancellation
-        if is_late and not run.parent and not run.is_abandoned:
+        if context._has_returned and not run.parent and not run.is_abandoned:
             with self._lock:
                 context._late_errors += (error,)
         self.scope.end(run)
@@ -293,12 +262,6 @@ def failed_step_line(error: BaseException) -> str:
     return f"raftq: step {json.dumps(step, ensure_ascii=False)} failed\n" if step else ""
 
 
-def _cancellations(run: Run) -> float:
-    """How often the step's coroutine was cancelled. Before Python 3.11, that is unknown: NaN."""
-    count: Callable[[], float] = getattr(run.task, "cancelling", lambda: math.nan)
-    return count()
-
-
 class Cursor(Generic[T]):
     """A position in a loop that outlives the attempt. `Context.cursor` returns it."""
 
@@ -317,28 +280,19 @@ class Cursor(Generic[T]):
         return self._value
 
     def save(self, value: T) -> None:
-        """Replaces the value, and returns once a majority of the nodes has it on disk.
-
-        If the worker is stopping, it then ends the attempt as `Context.step` does.
-        """
+        """Replaces the value, and returns once a majority of the nodes has it on disk."""
         data, scope = self._codec.encode(value), self._ledger.scope
-        scope.note_loop(self._codec.name)
         run = scope.start_save()
         try:
             self._save(data)
         finally:
             scope.end(run)
-        if scope.should_yield_after(run):
-            scope.yield_attempt()
 
     async def asave(self, value: T) -> None:
         """Like `save`, without blocking the event loop."""
         data, scope = self._codec.encode(value), self._ledger.scope
-        scope.note_loop(self._codec.name)
         run = scope.start_save()
         await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
-        if scope.should_yield_after(run):
-            await scope.ayield_attempt()
 
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)

@@ -14,7 +14,16 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._attempt import Outcome, conclude, find_task, limit_delay, read_inputs, relay, run_attempt
+from ._attempt import (
+    Outcome,
+    conclude,
+    copy_of,
+    find_task,
+    limit_delay,
+    read_inputs,
+    relay,
+    run_attempt,
+)
 from ._backend import check_same_task
 from ._context import Context
 from ._core import (
@@ -71,6 +80,7 @@ class MemoryQueue:
 
     def __init__(self, app: App, resources: Map | None = None) -> None:
         self._app, self._loop, self._resources = app, app._test_loop(), resources or {}
+        self._variables = contextvars.copy_context()  # what a task's process would have set up
         self._start_ms = self._now_ms = int(time.time() * 1000)
         self._lock = threading.RLock()  # not held while a task runs
         self._running = threading.RLock()
@@ -217,6 +227,9 @@ class MemoryQueue:
         previous = read_inputs(context, inputs)
         if isinstance(previous, Outcome):
             return previous, None
+        if task._in_process:
+            variables = copy_of(self._variables)
+            return variables.run(run_attempt, task, context, previous, loop, log.write)
         return run_attempt(task, context, previous, loop, log.write)
 
     def _grant(self, request: Map) -> Map:

@@ -62,12 +62,6 @@ class _Worker(Worker):
         super()._start_poller(leader)
         self.live_logs.follow(leader)
 
-    def requeue(self, job: Job) -> None:
-        """Has an attempt reported as interrupted when its handler returns."""
-        with self._changed:
-            if job.fence in self._running:
-                self._interrupt([job], lambda _: "its worker was stopped")
-
     def return_unstarted(self, job: Job, delay_ms: int) -> None:
         """Requeues a job without using an attempt. The cluster offers it again at once, so the
         delay passes here."""
@@ -170,13 +164,12 @@ class TaskWorker:
             _kill_after=job._kill_after,
             _is_stopping=job._is_stopping,
             _is_overdue=job._is_overdue,
+            _note_steps=job._note_steps,
         )
         try:
             outcome, error = self._attempt(job, context, job_log)
         finally:
             progress.close()
-        if outcome.has_yielded:
-            self._worker.requeue(job)
         if outcome.is_unstarted and (job.at_most_once or outcome.error is None):
             self._worker.return_unstarted(job, outcome.retry_after_ms or 0)
         elif outcome.retry_after_ms is not None:

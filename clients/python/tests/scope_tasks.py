@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 from pathlib import Path
@@ -25,6 +25,7 @@ app = raftq.App(defaults={"backoff": "1ms", "kill_after": "1m", "lease": "5m"})
 user: ContextVar[Optional[str]] = ContextVar("user", default=None)
 ballasts: "weakref.WeakSet[Ballast]" = weakref.WeakSet()
 late_writers: list[tuple[threading.Event, threading.Thread]] = []
+region: ContextVar[Optional[str]] = ContextVar("region", default=None)
 
 
 class Ballast:
@@ -64,7 +65,24 @@ def connect(app: raftq.App) -> Iterator[None]:
     outage = os.environ.get("OUTAGE")
     if outage and multiprocessing.parent_process() and Path(outage).exists():
         raise ConnectionError("the database is restarting")
+    set_up()
     yield
+
+
+def set_up() -> None:
+    region.set("north")
+    decimal.getcontext().rounding = decimal.ROUND_HALF_UP
+
+
+def price() -> tuple[Optional[str], str]:
+    seen = region.get(), str(decimal.Decimal("2.665").quantize(decimal.Decimal("0.01")))
+    region.set("south")
+    decimal.getcontext().rounding = decimal.ROUND_DOWN
+    return seen
+
+
+async def aprice() -> tuple[Optional[str], str]:
+    return price()
 
 
 def log_in(name: str) -> tuple[Optional[str], int]:
@@ -118,19 +136,8 @@ async def cancels_a_thread(path: Path) -> None:
         paying.cancel()
 
 
-async def cancels_a_coroutine(path: Path) -> None:
-    """The step's function awaits the thread, as that of `sync_to_async` does."""
-    job = raftq.current()
-    paying = asyncio.ensure_future(job.astep("pay", apay, path))
-    try:
-        await asyncio.to_thread(fail_once, path, job.attempt)
-        await paying
-    finally:
-        paying.cancel()
-
-
 async def times_out_threads() -> list[str]:
-    """Returns the timeouts that fired: one inside a step, and one held for `kill_after`."""
+    """Returns the timeouts that fired: one inside a step, and one around a step."""
     job, release, fired = raftq.current(), threading.Event(), []
 
     async def block() -> None:
@@ -236,17 +243,6 @@ async def with_acursor(path: Path) -> None:
         await done.asave(number + 1)
 
 
-@app.task
-async def with_two_cursors(path: Path) -> None:
-    async def count() -> None:
-        ticks = await raftq.current().acursor("ticks", 0)
-        while not path.with_suffix(".go").exists():
-            await asyncio.sleep(0.05)
-            await ticks.asave(ticks.value + 1)
-
-    await asyncio.gather(count(), with_acursor(path))
-
-
 def nested(path: Path) -> None:
     job = raftq.current()
 
@@ -269,21 +265,30 @@ def refunding(path: Path) -> Iterator[None]:
         raise
 
 
-def refunds(path: Path) -> None:
+def in_a_transaction(path: Path) -> list[int]:
+    """Loses rows if it is interrupted, because they are not the values of its steps."""
     job = raftq.current()
+    rows: list[int] = []
+
+    def insert(number: int) -> None:
+        effect(path, number)
+        rows.append(number)
+
     with refunding(path), ThreadPoolExecutor(1) as pool:
         for number in range(3):
-            pool.submit(job.step, str(number), effect, path, number).result()
+            pool.submit(job.step, str(number), insert, number).result()
+    return rows
 
 
 async def aship(path: Path, name: str) -> None:
-    """Two branches reach their next step after the stop. One of them has the effects."""
+    """One branch reaches its next step after the grace period, while the other is in a step."""
     job = raftq.current()
     with refunding(path):
         if name == "ship":
             await in_asteps(path)
         else:
-            await job.astep("wait", await_file, path, ".go")
+            await job.astep("wait", await_file, path, ".early")
+            path.with_suffix(".waiting").touch()
             await job.astep("after", asyncio.sleep, 0)
 
 
@@ -304,27 +309,53 @@ async def refunds_after_group(path: Path) -> None:
 
 @app.task
 def notices_the_stop(path: Path) -> None:
+    is_cancelled: Any = raftq.current()._is_cancelled
+    note(path, "started")
+    until(lambda: is_cancelled.__self__._worker._stops, "the stop")
+    note(path, "ended")
+
+
+def scan(path: Path, should_stop: Callable[[], bool]) -> str:
+    """The first call lasts until it is stopped."""
+    if path.exists():
+        return "whole"
+    note(path, "scanning")
+    until(should_stop, "the abort")
+    return "partial"
+
+
+def scans(path: Path) -> str:
     job = raftq.current()
-    if not path.exists():
+    try:
+        return job.step("scan", scan, path, job._is_cancelled)
+    finally:
+        note(path, "cleaned")
+
+
+async def scans_until_a_flag(path: Path) -> str:
+    stop = threading.Event()
+    try:
+        return await raftq.current().astep("scan", asyncio.to_thread, scan, path, stop.is_set)
+    finally:
+        stop.set()
+        note(path, "cleaned")
+
+
+@app.task
+def never_returns(path: Path) -> None:
+    """Notes how long after the grace period its abort and its report are."""
+    job = raftq.current()
+
+    def watch() -> None:
         note(path, "started")
-        try:
-            while True:
-                job.step(str(time.monotonic()), time.sleep, 0.1)
-        finally:
-            note(path, "ended")
+        until(job.cancelled, "the abort")
+        is_cancelled: Any = job._is_cancelled
+        attempt = is_cancelled.__self__
+        for moment in (attempt._dropped_at, attempt._due):
+            note(path, moment - attempt._worker._stop_at)
+        threading.Event().wait()
 
-
-def outlasts_timeout(path: Path, asks: bool) -> None:
-    """The first call of the step lasts until the timeout. A stall can time out any attempt."""
-    job = raftq.current()
-
-    def slow() -> None:
-        is_first = not path.exists()
-        note(path, "called")
-        if is_first:
-            until(job.cancelled if asks else job._is_cancelled, "the timeout")
-
-    job.step("slow", slow)
+    job.step("watch", watch)
 
 
 def cleans_up(path: Path) -> None:
@@ -463,18 +494,19 @@ async def ahoards(fails: bool) -> int:
 
 
 LOGGING_IN = everywhere(log_in, alog_in)
-FAILING_SIBLINGS = everywhere(
-    sibling_fails, asibling_fails, cancels_a_thread, cancels_a_coroutine, retries=1
-)
-TIMING_OUT = everywhere(times_out_threads, kill_after="200ms")
+PRICING = everywhere(price, aprice)
+FAILING_SIBLINGS = everywhere(sibling_fails, asibling_fails, retries=1)
+CANCELLING = everywhere(cancels_a_thread, retries=1)
+TIMING_OUT = everywhere(times_out_threads)
 DECLINED = everywhere(is_declined_late, fails_late_in_a_group, retries=3)
 DECLINED += everywhere(has_a_late_key_error, retries=3, retry_on=OSError)
 STOPPED_LATE = everywhere(is_postponed_late, is_cancelled_late, retries=1, retry_on=OSError)
 LEAVING = everywhere(leaves_a_step, kill_after="100ms")
-RESUMING = everywhere(in_steps, in_asteps, with_cursor, with_acursor, nested)
-RESUMING.append(with_two_cursors)
-REFUNDING = everywhere(refunds, refunds_after_gather, refunds_after_group)
-OUTLASTING = everywhere(outlasts_timeout, timeout="1s", retries=10)
+RESUMING = everywhere(in_steps, in_asteps, nested)
+LOOPING = [app.task(with_cursor), app.task(with_acursor)]
+TRANSACTING = everywhere(in_a_transaction)
+REFUNDING = everywhere(refunds_after_gather, refunds_after_group)
+SCANNING = everywhere(scans, scans_until_a_flag)
 CLEANING = everywhere(cleans_up, acleans_up)
 TWO_EFFECTS = everywhere(has_two_effects)
 RACING = everywhere(races, retries=1)

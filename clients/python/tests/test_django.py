@@ -396,7 +396,8 @@ class Results(unittest.TestCase):
 
     def test_a_deploy_is_neither_an_attempt_nor_an_error(self):
         def start(role):
-            return cluster.start_worker(role, "raftq.django", "--tag", "tagged", ROLE=role)
+            flags = "--tag=tagged", "--grace=0"
+            return cluster.start_worker(role, "raftq.django", *flags, ROLE=role)
 
         old, result = start("deployed"), shop.long_running.using(backend="tagged").enqueue()
         until(shop.app.job(result.id).checkpoints, "the first step")

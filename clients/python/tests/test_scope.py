@@ -1,5 +1,6 @@
-"""Nothing outlives an attempt or passes to the next, and a deploy repeats no step."""
+"""Nothing outlives an attempt or passes to the next, and a deploy changes no result."""
 
+import contextvars
 import json
 import os
 import signal
@@ -27,6 +28,19 @@ class Everywhere:
             with self.subTest(task.name):
                 results = [task.submit(name).result(DEADLINE_S) for name in ("ann", "bob")]
                 self.assertEqual(results, [(None, 28)] * 2)
+
+    def test_only_process_tasks_inherit_what_their_process_has_set_up(self):
+        for task in tasks.PRICING:
+            with self.subTest(task.name):
+                expected = ("north", "2.67") if task._in_process else (None, "2.66")
+                for _ in range(3):
+                    self.assertEqual(task.submit().result(DEADLINE_S), expected)
+
+    def test_the_thread_of_a_cancelled_step_is_awaited_but_not_saved(self):
+        jobs = [(path := self.new_path(), task.submit(path)) for task in tasks.CANCELLING]
+        for path, job in jobs:
+            job.result(DEADLINE_S)
+            self.assertEqual(words(path), ["paying", "paid"] * 2)
 
     def test_a_step_is_saved_although_its_sibling_fails(self):
         jobs = [(task, path := self.new_path(), task.submit(path)) for task in self.siblings]
@@ -73,8 +87,9 @@ class InMemory(Everywhere, Case):
     siblings = tasks.FAILING_SIBLINGS[::2]
 
     def setUp(self):
-        testing = tasks.app.testing()
-        testing.__enter__()
+        testing, variables = tasks.app.testing(), contextvars.Context()
+        variables.run(tasks.set_up)
+        variables.run(testing.__enter__)
         self.addCleanup(testing.__exit__, None, None, None)
 
 
@@ -91,6 +106,7 @@ class ClusterCase(Case):
         """Submits a job of each task, and waits for their first effects."""
         paths = [self.new_path() for _ in kinds]
         jobs = [task.options(**options).submit(path) for task, path in zip(kinds, paths)]
+        self.addCleanup(lambda: [job.cancel() for job in jobs])
         until(lambda: all(words(path) == list(expected) for path in paths), "the jobs to start")
         return list(zip(kinds, paths, jobs))
 
@@ -109,14 +125,10 @@ class InCluster(Everywhere, ClusterCase):
         super().setUpClass()
         cls.cluster.start_worker("worker", "scope_tasks")
 
-    def test_a_step_that_outlasts_the_timeout_is_saved_unless_it_asked(self):
-        cases = [(task, asks, self.new_path()) for task in tasks.OUTLASTING for asks in (0, 1)]
-        jobs = [task.submit(path, bool(asks)) for task, asks, path in cases]
-        for (task, asks, path), job in zip(cases, jobs):
-            with self.subTest(task.name, asks=asks):
-                job.result(DEADLINE_S)
-                self.assertGreater(job.info().attempt, 1)
-                self.assertEqual(words(path), ["called"] * (2 if asks else 1))
+    def test_a_step_that_returns_after_the_timeout_is_not_saved(self):
+        options = {"timeout": "1s", "retries": 10}  # A stall can time out any attempt.
+        jobs = [task.options(**options).submit(self.new_path()) for task in tasks.SCANNING]
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["whole"] * len(jobs))
 
     def test_every_kind_of_task_cleans_up(self):
         for task, path, job in self.start(tasks.CLEANING, "started"):
@@ -166,59 +178,76 @@ class Workers(ClusterCase):
         self.addCleanup(worker.stop, DEADLINE_S)
         return worker
 
-    def test_a_stopping_worker_ends_attempts_between_steps(self):
-        old = self.worker("old", "--grace=1m")
-        started = self.start(tasks.RESUMING, "0", "1")
-        ((_, last_path, last_job),) = self.start(tasks.RESUMING[:1], "0", "1", at_most_once=True)
-        self.deploy(old, [last_path, *(path for _, path, _ in started)])
-        self.assertEqual((last_job.status, words(last_path)), ("completed", ["0", "1", "2"]))
+    def stop(self, worker):
+        """Returns once a worker has received SIGTERM."""
+        ((_, witness, _),) = self.start([tasks.notices_the_stop], "started", at_most_once=True)
+        worker.terminate()
+        until(lambda: "ended" in words(witness), "the worker to stop")
+
+    def finish(self, worker, started):
+        """Lets the running steps return, and waits for a stopping worker."""
+        for _, path, _ in started:
+            path.with_suffix(".go").touch()
+        self.assertEqual(worker.wait(DEADLINE_S), 0)
+
+    def test_jobs_finish_undisturbed_within_the_grace(self):
+        old = self.worker("patient", "--grace=5m")
+        started = self.start([*tasks.TRANSACTING, *tasks.RESUMING[::2], *tasks.LOOPING], "0", "1")
+        self.stop(old)
+        self.finish(old, started)
+        for task, path, job in started:
+            self.assertEqual((job.status, words(path)), ("completed", ["0", "1", "2"]), task.name)
+        self.assertEqual([job.result() for _, _, job in started[:2]], [[0, 1, 2]] * 2)
+
+    def test_after_the_grace_only_running_and_nested_steps_finish(self):
+        old = self.worker("old", "--grace=0")
+        started = self.start([*tasks.RESUMING, *tasks.REFUNDING], "0", "1", kill_after="5m")
+        between_steps = self.start(tasks.CLEANING[:2], "started", kill_after="5m")
+        old.terminate()
+        for _, path, job in between_steps:
+            until(lambda path=path: "cleaned" in words(path), "the abort")
+            job.cancel()
+        for _, path, _ in started[len(tasks.RESUMING) :]:
+            path.with_suffix(".early").touch()
+            until(path.with_suffix(".waiting").exists, "the sibling of a running step")
+        self.finish(old, started)
         for task, path, job in started:
             self.assertEqual((job.status, words(path)), ("pending", ["0", "1"]), task.name)
+            self.assertNotIn("after", [each.name for each in job.checkpoints()])
         self.worker("new", "--slots=1")
         for task, path, job in started:
             job.result(DEADLINE_S)
             self.assertEqual((job.info().attempt, words(path)), (1, ["0", "1", "2"]), task.name)
 
-    def deploy(self, old, paths):
-        """Stops a worker, and then lets its jobs reach their next step."""
-        ((_, witness, _),) = self.start([tasks.notices_the_stop], "started")
-        old.terminate()
-        until(lambda: "ended" in words(witness), "the worker to stop")
-        for path in paths:
-            path.with_suffix(".go").touch()
-        self.assertEqual(old.wait(DEADLINE_S), 0)
-
-    def test_a_step_that_waits_for_a_thread_is_saved_after_the_grace(self):
+    def test_a_long_step_is_aborted_after_half_of_kill_after(self):
         old = self.worker("hasty", "--grace=0")
-        started = self.start(tasks.TWO_EFFECTS, "first")
+        started = self.start(tasks.SCANNING, "scanning", kill_after="2s")
+        ((_, path, _),) = self.start([tasks.never_returns], "started", kill_after="2s")
+        # This job keeps the worker alive, so that a stall cannot prevent the notes.
+        keeper = self.start(tasks.RESUMING[:1], "0", "1", kill_after="5m")
         old.terminate()
-        for _, path, _ in started:
-            release(path)
-        self.assertEqual(old.wait(DEADLINE_S), 0)
-        for task, path, job in started:
-            self.addCleanup(job.cancel)
-            saved = [each.name for each in job.checkpoints()]
-            self.assertEqual((words(path), saved), (["first", "second"], ["work"]), task.name)
+        until(lambda: len(words(path)) == 3, "the abort")
+        self.finish(old, keeper)
+        aborted, reported = map(float, words(path)[1:])
+        self.assertGreaterEqual(aborted, 1)
+        self.assertAlmostEqual(reported, 2)
+        for task, _, job in started:
+            self.assertEqual((job.status, job.checkpoints()), ("pending", []), task.name)
 
-    def test_a_deploy_runs_no_error_handling(self):
-        old = self.worker("refunding", "--grace=1m")
-        started = self.start(tasks.REFUNDING, "0", "1")
-        self.deploy(old, [path for _, path, _ in started])
-        for task, path, job in started:
-            with self.subTest(task.name):
-                self.assertEqual((job.status, words(path)), ("pending", ["0", "1"]))
-                job.cancel()
-        self.assertNotIn("Traceback", old.log())
-
-    def test_a_job_with_an_interruption_limit_continues_in_the_grace(self):
-        old, path = self.worker("limited", "--grace=1m"), self.new_path()
-        payload, meta = json.dumps({"path": str(path)}).encode(), {"task": "in_steps"}
-        options = {"interruptions": 0, "lease": "5m", "meta": meta}
-        job_id = tasks.app.client.submit(payload=payload, queue="tasks", **options)
-        until(lambda: words(path) == ["0", "1"], "the job to start")
-        self.deploy(old, [path])
-        status = tasks.app.job(job_id.hex()).status
-        self.assertEqual((status, words(path)), ("completed", ["0", "1", "2"]))
+    def test_no_step_delays_a_limited_job_or_a_second_signal(self):
+        old, path = self.worker("limited", "--grace=0"), self.new_path()
+        payload, meta = json.dumps({"path": str(path)}).encode(), {"task": "scans"}
+        options = {"interruptions": 0, "lease": "5m", "kill_after_ms": 300_000, "meta": meta}
+        tasks.app.client.submit(payload=payload, queue="tasks", **options)
+        once = self.start(tasks.SCANNING[:2], "scanning", kill_after="5m", at_most_once=True)
+        ((_, ordinary, _),) = self.start([tasks.never_returns], "started", kill_after="5m")
+        until(path.exists, "the job to start")
+        old.terminate()
+        paths = [path, *(each[1] for each in once)]
+        until(lambda: all("cleaned" in words(each) for each in paths), "the aborts")
+        self.assertEqual(words(ordinary), ["started"])
+        # The worker takes two signals in quick succession for one.
+        until(lambda: old.terminate() or old.poll() is not None, "the worker to exit")
 
     def test_jobs_wait_while_their_process_cannot_start(self):
         outage = self.new_path()

@@ -204,6 +204,7 @@ class Job:
         self._due = math.inf  # while it waits, when to give it back; while it stops, when to report it anyway
         self._log: Callable[[], bytes] = bytes  # the log so far, for a report that precedes the handler's return
         self._kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before such a report
+        self._steps_end = -math.inf  # until when a step of the task library counts as running
         self._incarnation = worker._incarnation
 
     def cancelled(self) -> bool:
@@ -218,10 +219,13 @@ class Job:
         return self._is_dropped or now >= self._times_out
 
     def _is_stopping(self) -> bool:
-        """Whether the attempt should end at its next step, so that another worker can continue the job. A job
-        that the requeue could fail uses the grace period instead."""
-        return (bool(self._worker._stops or self._worker._fault)
-                and not self.at_most_once and not self._has_interruption_limit)
+        """Whether the grace period is over, and the worker only waits for the attempt's running steps. It does not
+        wait for a job that the requeue could fail."""
+        return clock() >= self._worker._stop_at and not self.at_most_once and not self._has_interruption_limit
+
+    def _note_steps(self, is_running: bool) -> None:
+        """Notes whether a step is running. After the last one, the handler has a moment to return its result."""
+        self._steps_end = math.inf if is_running else clock() + 2 * TURN_SECONDS
 
     def _is_overdue(self) -> bool:
         """Whether a cancelled attempt has no time left: it is about to be reported, or its lease is over."""
@@ -596,8 +600,9 @@ class Worker:
                 self._changed.notify_all()
             if self._stops > 1 or self._fault:
                 self._stop_at = min(self._stop_at, now)
-            if now >= self._stop_at:
                 self._interrupt_all()
+            elif now >= self._stop_at:
+                self._end_grace(now)
             if self._stops > 1:
                 for job in self._stopping.values():
                     job._due = min(job._due, now + HURRY_SECONDS)
@@ -906,10 +911,23 @@ class Worker:
         self._reports_first = 0.0 if self._has_leases else clock() + REPORTS_FIRST_SECONDS  # `kept` protects them
         self._changed.notify_all()
 
-    def _interrupt_all(self) -> None:
+    def _end_grace(self, now: float) -> None:
+        """Cancels the handlers that are not in a step. A step gets half of `kill_after`, and the cleanup the rest."""
+        spared = set()
+        for job in self._running.values():
+            if job._is_stopping() and job._times_out > self._stop_at:
+                due = self._stop_at + job._kill_after
+                # A timeout during this wait has cancelled the handler, which is cleaning up.
+                if now < (due if now >= job._times_out else min(job._steps_end, due - job._kill_after / 2)):
+                    job._due = due
+                    spared.add(job)
+        self._interrupt_all(spared)
+
+    def _interrupt_all(self, spared: Optional[Set[Job]] = None) -> None:
         """Cancels every handler, because the worker is about to exit."""
+        jobs = [job for job in self._running.values() if job not in (spared or ())]
         self._has_interrupted = self._has_interrupted or bool(self._running)
-        self._interrupt(list(self._running.values()), lambda _job: "its worker was stopped")
+        self._interrupt(jobs, lambda _job: "its worker was stopped")
 
     def _interrupt(self, jobs: List[Job], reason: Callable[[Job], str]) -> None:
         """Cancels running handlers. Each attempt is reported when its handler returns, or after its `kill_after`."""
@@ -919,7 +937,7 @@ class Worker:
                 continue
             self.abandoned += 1
             job._reason = reason(job)
-            job._due = clock() + job._kill_after + (WITHDRAWN_SECONDS if job._is_withdrawn else 0.0)
+            job._due = min(job._due, clock() + job._kill_after) + (WITHDRAWN_SECONDS if job._is_withdrawn else 0.0)
             self._stopping[job.fence] = self._running.pop(job.fence)
             self._drop(job)
         if jobs:

@@ -101,7 +101,7 @@ class _Run:
 
     def succeed(self, value: object) -> bool:
         """Records a success and returns True, unless the attempt has timed out or was cancelled."""
-        if self._is_over():
+        if self._job._is_cancelled():
             return False
         update(self._result, status="SUCCESSFUL", finished_at=timezone.now(), _return_value=value)
         return True
@@ -109,20 +109,20 @@ class _Run:
     def end_steps(self) -> None:
         """Waits for the steps of a failed task. They can still fail the job, or restore its
         retries."""
-        if os.getpid() == self._pid and not self._is_over():
+        if os.getpid() == self._pid and not self._job._is_cancelled():
             self._job._end_steps()
 
     async def aend_steps(self) -> None:
         """Waits in a new thread, because the steps may need the query thread and the executor."""
         self._job._has_returned = True
-        if "_steps" in vars(self._job) and not self._is_over():
+        if "_steps" in vars(self._job) and not self._job._is_cancelled():
             await asyncio.wrap_future(Threads(1).submit(self.end_steps))
 
     def fail(self, error: BaseException) -> bool:
         """Records a failure and returns True, unless the job is retried or the attempt is over."""
         error = decisive_error(self._task, self._job, error)
         outcome = failure(error, self._task._is_final, _has_retry(self._job))
-        if self._is_over() or not _is_last(self._job, outcome):
+        if self._job._is_cancelled() or not _is_last(self._job, outcome):
             return False
         kind = type(error)
         text = "".join(traceback.format_exception(kind, error, error.__traceback__))
@@ -132,10 +132,6 @@ class _Run:
         )
         update(self._result, status="FAILED", finished_at=timezone.now())
         return True
-
-    def _is_over(self) -> bool:
-        """Unlike `cancelled()`, this lets the steps that are still running be saved."""
-        return self._job._is_cancelled() or self._job._has_yielded
 
     def send_finished(self) -> None:
         """Django logs a receiver's exception, which must not change the announced outcome."""

@@ -158,7 +158,8 @@ def steps_in_transaction() -> None:
     job = current()
     with transaction.atomic():
         job.step("first", query, "SELECT 1")
-        while not job._is_stopping():
+        is_cancelled: Any = job._is_cancelled
+        while not is_cancelled.__self__._worker._stops:
             time.sleep(0.05)
         job.step("second", query, "SELECT 2")
         job.cursor("rows", 0).save(1)
