@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 from ._core import Client, Map, RaftqError, checked_options, log
@@ -43,7 +44,8 @@ def apply(app: App, dry_run: bool, prune: bool) -> Iterator[str]:
         raise RuntimeError("apply changes a real cluster, so it cannot run inside app.testing()")
     app._load()
     client = app.client
-    changes = [*_rule_changes(client, app._rules, prune), *_cron_changes(client, app, prune)]
+    changes = [*_rule_changes(client, app._rules, prune), *_cron_changes(client, app)]
+    changes += _cron_removals(client, app, prune)
     for change in changes:
         if not dry_run:
             try:
@@ -52,6 +54,28 @@ def apply(app: App, dry_run: bool, prune: bool) -> Iterator[str]:
                 error.args = (f"cannot apply `{change.description}`: {error.args[0]}",)
                 raise
         yield change.description
+
+
+def warn_of_unapplied(app: App) -> None:
+    """Logs the declared rules and crons that the cluster lacks."""
+    rules = {queue: declared for queue, declared in app._rules.items() if declared}
+    if not rules and not app._crons:
+        return
+    lacking = []
+    try:
+        with Client(app._addresses(), app._timeout, token=app._token) as client:
+            for change in chain(_rule_changes(client, rules, False), _cron_changes(client, app)):
+                lacking.append(change.description)
+    except RaftqError as error:
+        log.info("cannot check whether `apply` has installed the limits and crons: %s", error)
+    except ValueError as conflict:
+        lacking.append(str(conflict))
+    if lacking:
+        log.warning(
+            "the cluster lacks declared limits or crons (%s): run `python -m raftq apply "
+            "MODULE:app`, or call app.apply()",
+            "; ".join(lacking),
+        )
 
 
 def _rule_changes(client: Client, rules: dict[str, Map], prune: bool) -> Iterator[_Change]:
@@ -97,8 +121,12 @@ def _set_rule(client: Client, queue: str, rule: str, value: object, is_ordered: 
         client.change_queue(queue, {rule: value})
 
 
-def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
-    source = f"python.{app.name}"[:64]
+def _source(app: App) -> str:
+    return f"python.{app.name}"[:64]
+
+
+def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
+    source = _source(app)
     installed = {cron["name"]: cron for cron in client.crons()}
     for name, cron in app._crons.items():
         old = installed.get(name)
@@ -121,8 +149,11 @@ def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
             f"cron {name}: {'replace' if old else 'add'} {cron.spec} ({cron.tz})",
             functools.partial(client.add_cron, name, cron.spec, source=source, **job),
         )
-    for name, old in installed.items():
-        if old.get("source") == source and name not in app._crons:
+
+
+def _cron_removals(client: Client, app: App, prune: bool) -> Iterator[_Change]:
+    for old in client.crons():
+        if old.get("source") == _source(app) and (name := old["name"]) not in app._crons:
             # A default name is no proof of ownership: many applications are called `tasks`.
             if app._identity.is_foreign(label := _label(client.cron(name))):
                 continue

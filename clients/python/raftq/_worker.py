@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import threading
 import time
 from collections.abc import Sequence
 from sys import modules
 from typing import TYPE_CHECKING, Any
 
+from ._apply import warn_of_unapplied
 from ._attempt import (
     Outcome,
     conclude,
@@ -54,13 +57,17 @@ NEIGHBOUR_DELAY_MS = 500
 
 
 class _Worker(Worker):
-    def __init__(self, addrs: Sequence[str], **settings: Any) -> None:
-        super().__init__(addrs, **settings)
+    def __init__(self, app: App, **settings: Any) -> None:
+        super().__init__(app._addresses(), **settings)
+        self._check = threading.Thread(target=warn_of_unapplied, args=(app,), daemon=True)
         self.live_logs = LiveLogs(self)
 
     def _start_poller(self, leader: str | None) -> None:
         super()._start_poller(leader)
         self.live_logs.follow(leader)
+        if self._check.ident is None:  # The worker has reached the cluster for the first time.
+            with contextlib.suppress(RuntimeError):  # No thread can be started.
+                self._check.start()
 
     def return_unstarted(self, job: Job, delay_ms: int) -> None:
         """Requeues a job without using an attempt. The cluster offers it again at once, so the
@@ -97,7 +104,7 @@ class TaskWorker:
             task._signature.check_hints()
         tags = settings.pop("tags", ())
         label = app._identity.label if SHARED_QUEUE in self._queues else ""
-        self._worker = _Worker(app._addresses(), tags=with_label(tags, label), **settings)
+        self._worker = _Worker(app, tags=with_label(tags, label), **settings)
         for queue in self._queues:
             self._worker.task(queue)(self._handle)
             if queue not in known:
