@@ -1,4 +1,4 @@
-"""The registry of an application's tasks, crons, queue rules and hooks."""
+"""`App`, with which a program declares its tasks, and runs, applies or tests them."""
 
 from __future__ import annotations
 
@@ -6,23 +6,20 @@ import asyncio
 import contextlib
 import hashlib
 import inspect
-import os
 import re
 import sys
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, overload
 from uuid import UUID
 
-from . import _processes
-from ._addresses import checked_addresses, find_addresses
-from ._apply import RULES, Cron, apply
-from ._backend import Backend, Cluster, LimitedClient
+from ._addresses import checked_addresses
+from ._apply import RULES, apply
 from ._context import Context
-from ._core import Client, Map, _checked_resources
+from ._core import Map, _checked_resources
 from ._event_loop import EventLoop
 from ._handles import JobHandle
-from ._hooks import AttemptOutcome, Hook, Hooks, Submission
+from ._hooks import AttemptOutcome, Hook, Submission
 from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, owner_of, project_of, root_of
 from ._options import (
     Duration,
@@ -35,7 +32,7 @@ from ._options import (
     milliseconds,
     positive_or_none,
 )
-from ._query_thread import query_thread
+from ._registry import Cron, Registry
 from ._task import AsyncTask, BaseTask, Task
 from ._testing import MemoryQueue
 from ._worker import TaskWorker
@@ -69,7 +66,7 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
 
 
-class App:
+class App(Registry):
     """An application's tasks. It connects at first use, and works with threads, fork and asyncio.
 
     Without `addrs`, it finds the nodes as the command line does. `name` tells its jobs and crons
@@ -81,8 +78,7 @@ class App:
     with its module, as in `shop.tasks.charge`.
     """
 
-    _unknown_task_advice = ""
-    _has_query_threads = False
+    _memory: MemoryQueue | None
 
     def __init__(
         self,
@@ -110,27 +106,7 @@ class App:
         self._max_jobs_per_process = positive_or_none("max_jobs_per_process", max_jobs_per_process)
         self._max_process_memory = positive_or_none("max_process_memory", max_process_memory)
         self._timeout = milliseconds("timeout", timeout) / 1000
-        self._tasks: dict[str, BaseTask[..., Any]] = {}
-        self._crons: dict[str, Cron] = {}
-        self._rules: dict[str, Map] = {}  # by queue
-        self._submit_hooks: Hooks[Submission] = Hooks()
-        self._run_hooks: Hooks[Context] = Hooks()
-        self._process_hooks: Hooks[App] = Hooks()
-        self._after_hooks: list[Callable[[Context, AttemptOutcome], object]] = []
-        self._entry_modules: list[str] = []
-        self._cluster: Cluster | None = None
-        self._memory: MemoryQueue | None = None
-        _processes.apps.add(self)
-
-    @property
-    def tasks(self) -> Mapping[str, BaseTask[..., Any]]:
-        """The tasks by name."""
-        return self._tasks
-
-    @property
-    def client(self) -> Client:
-        """The client that the application uses, for requests that `App` does not offer."""
-        return self._connected().client
+        super().__init__()
 
     @overload
     def task(  # type: ignore[overload-overlap]
@@ -296,22 +272,6 @@ class App:
             defaults.pop("retries", None)
         return {**defaults, **options, "meta": defaults.get("meta", {}) | options.get("meta", {})}
 
-    def _load(self) -> None:
-        """Prepares to run tasks. A subclass first imports those that its module does not."""
-        if "django.db" in sys.modules and not self._has_query_threads:
-            self._has_query_threads = True
-            # A test's tasks use the test's connections.
-            self._run_hooks.add(
-                lambda job: contextlib.nullcontext() if self._memory else query_thread(job)
-            )
-
-    def _find(self, job: Context) -> BaseTask[..., Any] | None:
-        """Returns the task that runs a job."""
-        return self._tasks.get(job.task)
-
-    def _uses_processes(self) -> bool:
-        return any(task._in_process for task in self._tasks.values())
-
     def _test_loop(self, borrowed: asyncio.AbstractEventLoop | None = None) -> EventLoop:
         """Returns what runs the async tasks of a test."""
         return EventLoop(borrowed)
@@ -319,32 +279,6 @@ class App:
     async def _test_thread(self, function: Callable[[], R]) -> R:
         """Runs the blocking work of an async test."""
         return await asyncio.to_thread(function)
-
-    def _queues(self) -> set[str]:
-        """Returns the queues that a worker serves by default."""
-        crons = (cron.job["queue"] for cron in self._crons.values())
-        return {*(task.queue for task in self._tasks.values()), *crons}
-
-    def _addresses(self) -> list[str]:
-        return self._addrs or find_addresses()
-
-    def _backend(self) -> Backend:
-        return self._memory or self._connected()
-
-    def _connected(self) -> Cluster:
-        # A lock could be held during a fork. Threads that race here only create a spare client.
-        cluster = self._cluster
-        if cluster is None or cluster.pid != os.getpid():
-            client = LimitedClient(self._addresses(), self._timeout, token=self._token)
-            cluster = self._cluster = Cluster(client)
-        return cluster
-
-    def _modules(self) -> list[str]:
-        """Returns the modules that a task process must import to have the tasks and hooks."""
-        tasks = [it.function.__module__ for it in list(self._tasks.values()) if it._in_process]
-        hooks = [*self._run_hooks.modules, *self._process_hooks.modules]
-        names = [*self._entry_modules, self._module, *hooks, *tasks]
-        return [name for name in dict.fromkeys(names) if name != "__main__"]
 
 
 def _check_schedule(schedule: object, missed: object) -> None:

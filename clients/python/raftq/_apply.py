@@ -5,14 +5,12 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ._core import Client, Map, RaftqError, checked_options, log
 from ._meta import DIRECTORY, ORIGIN, is_checked, owner_of
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY
-
-if TYPE_CHECKING:
-    from ._app import App
+from ._registry import Cron, Registry
 
 RULES = ("limit", "rate", "limit_per_group", "rate_per_group", "ordered")
 
@@ -26,19 +24,12 @@ _DEFAULTS = {
 }
 
 
-class Cron(NamedTuple):
-    spec: str
-    tz: str
-    missed: str
-    job: Map
-
-
 class _Change(NamedTuple):
     description: str
     make: Callable[[], object]
 
 
-def apply(app: App, dry_run: bool, prune: bool) -> Iterator[str]:
+def apply(app: Registry, dry_run: bool, prune: bool) -> Iterator[str]:
     """Makes one change at a time, and yields its description. It is safe to repeat."""
     if app._memory:
         raise RuntimeError("apply changes a real cluster, so it cannot run inside app.testing()")
@@ -56,7 +47,7 @@ def apply(app: App, dry_run: bool, prune: bool) -> Iterator[str]:
         yield change.description
 
 
-def warn_of_unapplied(app: App) -> None:
+def warn_of_unapplied(app: Registry) -> None:
     """Logs the declared rules and crons that the cluster lacks."""
     rules = {queue: declared for queue, declared in app._rules.items() if declared}
     if not rules and not app._crons:
@@ -121,11 +112,11 @@ def _set_rule(client: Client, queue: str, rule: str, value: object, is_ordered: 
         client.change_queue(queue, {rule: value})
 
 
-def _source(app: App) -> str:
+def _source(app: Registry) -> str:
     return f"python.{app.name}"[:64]
 
 
-def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
+def _cron_changes(client: Client, app: Registry) -> Iterator[_Change]:
     source = _source(app)
     installed = {cron["name"]: cron for cron in client.crons()}
     for name, cron in app._crons.items():
@@ -151,7 +142,7 @@ def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
         )
 
 
-def _cron_removals(client: Client, app: App, prune: bool) -> Iterator[_Change]:
+def _cron_removals(client: Client, app: Registry, prune: bool) -> Iterator[_Change]:
     for old in client.crons():
         if old.get("source") == _source(app) and (name := old["name"]) not in app._crons:
             # A default name is no proof of ownership: many applications are called `tasks`.

@@ -14,7 +14,7 @@ import random
 import traceback
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from . import _sentry
 from ._codec import Mismatch, UnknownField, dumps
@@ -35,12 +35,10 @@ from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
 from ._logs import sink
 from ._meta import POSITIONAL, UNSET, is_checked
+from ._registry import Registry
 from ._signature import ON_FAILURE
 from ._steps import failed_step_line
 from ._task import KEEP_OUTPUT_BYTES, BaseTask
-
-if TYPE_CHECKING:
-    from ._app import App
 
 # The mean delay before a job that this worker's code cannot run is offered again.
 UNKNOWN_TASK_DELAY_MS = 5000
@@ -83,7 +81,7 @@ def declined(reason: str, mean_delay_ms: int = UNKNOWN_TASK_DELAY_MS) -> Outcome
     return Outcome(error=reason, retry_after_ms=round(mean_delay_ms * factor))
 
 
-def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
+def find_task(app: Registry, context: Context) -> BaseTask[..., Any] | Outcome:
     """Returns the job's task, or the outcome if there is none."""
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
@@ -309,7 +307,7 @@ def _leaves(error: Any) -> list[Any]:
 
 
 def conclude(
-    app: App, context: Context, outcome: Outcome, error: BaseException | None, in_test: bool = False
+    app: Registry, context: Context, outcome: Outcome, error: BaseException | None, in_test: bool = False
 ) -> None:
     """Logs a failure, and calls the `after_run` hooks. A test gets exceptions instead of logs."""
     if reason := context._timeout_error():  # `Worker` logs it, even if the task never returns.

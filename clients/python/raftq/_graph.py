@@ -11,7 +11,6 @@ from ._core import Map, new_job_id
 from ._meta import RELAY_TASK
 
 if TYPE_CHECKING:
-    from ._app import App
     from ._workflow import Step
 
 # The protocol's limit on prerequisites. A larger fan-in uses a batch.
@@ -21,7 +20,7 @@ _SAME_ID = "invalid job_id: several jobs of the workflow have the same id"
 
 
 class Graph:
-    def __init__(self, app: App) -> None:
+    def __init__(self, app: object) -> None:
         self._app = app
         self.given_ids: set[bytes] = set()
         self.jobs: dict[bytes, Map] = {}  # Each job follows the jobs that it refers to.

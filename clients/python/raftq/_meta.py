@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
 import re
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
+from typing import Any
 
 from ._core import Map, _warn
 
@@ -134,3 +137,34 @@ def project_of(root: Path | None) -> str | None:
     table = rb"^\[(?:project|tool\.poetry)\].*\n(?:(?!\[).*\n)*?"
     match = re.search(table + rb"""name *= *["']([\w.-]{1,64})["']""", text, re.MULTILINE)
     return match[1].decode() if match else None
+
+
+def implementation_of(function: Callable[..., Any]) -> str:
+    """Returns a checksum of the function's file, or "" if it is a stub or has no source."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    if not code:
+        return ""
+    checksum, stub_lines = _read(code.co_filename)
+    return "" if code.co_firstlineno in stub_lines else checksum
+
+
+@cache
+def _read(path: str) -> tuple[str, set[int]]:
+    try:
+        source = Path(path).read_bytes()
+        tree = ast.parse(source)
+    except (OSError, SyntaxError, ValueError):
+        return "", set()
+    stub_lines = {
+        min(each.lineno for each in (node, *node.decorator_list))
+        for node in ast.walk(tree)
+        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
+        and all(map(_is_placeholder, node.body))
+    }
+    return f"{zlib.crc32(source):08x}", stub_lines
+
+
+def _is_placeholder(statement: ast.stmt) -> bool:
+    if isinstance(statement, ast.Expr):
+        return isinstance(statement.value, ast.Constant)
+    return isinstance(statement, (ast.Pass, ast.Raise))

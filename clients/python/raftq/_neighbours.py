@@ -6,56 +6,18 @@ submitter need not have a worker. Only a running worker shows that a job has ano
 
 from __future__ import annotations
 
-import ast
-import functools
-import inspect
 import time
 import zlib
-from collections.abc import Callable, Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
 
 from ._core import Map, RaftqError, _warn
-
-if TYPE_CHECKING:
-    from ._app import App
+from ._registry import Registry
 
 # The server's limit.
 _TAGS_MAX = 16
 
 # How long the list of workers is used.
 _FRESH_S = 1.0
-
-
-def implementation_of(function: Callable[..., Any]) -> str:
-    """Returns a checksum of the function's file, or "" if it is a stub or has no source."""
-    code = getattr(inspect.unwrap(function), "__code__", None)
-    if not code:
-        return ""
-    checksum, stub_lines = _read(code.co_filename)
-    return "" if code.co_firstlineno in stub_lines else checksum
-
-
-@functools.cache
-def _read(path: str) -> tuple[str, set[int]]:
-    try:
-        source = Path(path).read_bytes()
-        tree = ast.parse(source)
-    except (OSError, SyntaxError, ValueError):
-        return "", set()
-    stub_lines = {
-        min(each.lineno for each in (node, *node.decorator_list))
-        for node in ast.walk(tree)
-        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
-        and all(map(_is_placeholder, node.body))
-    }
-    return f"{zlib.crc32(source):08x}", stub_lines
-
-
-def _is_placeholder(statement: ast.stmt) -> bool:
-    if isinstance(statement, ast.Expr):
-        return isinstance(statement.value, ast.Constant)
-    return isinstance(statement, (ast.Pass, ast.Raise))
 
 
 def _tag(label: str) -> str:
@@ -69,7 +31,7 @@ def with_label(tags: Sequence[str], label: str) -> Sequence[str]:
 
 
 class Neighbours:
-    def __init__(self, app: App, tags: Sequence[str]) -> None:
+    def __init__(self, app: Registry, tags: Sequence[str]) -> None:
         self._app, self._tags = app, set(tags)
         self._workers: list[Map] = []
         self._stale_at = 0.0

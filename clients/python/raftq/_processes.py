@@ -13,11 +13,10 @@ import signal
 import sys
 import threading
 import time
-import weakref
 from collections.abc import Callable, Iterator
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ._attempt import Outcome, captured, copy_of, declined, failure, release, run_attempt
 from ._context import Context
@@ -26,11 +25,9 @@ from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._grant import Grant, grant_of
 from ._logs import FORMAT, capturing
 from ._process_link import Link, Notice, respond
+from ._registry import Registry, apps
 from ._sentry import attempt_scope
 from ._task import BaseTask
-
-if TYPE_CHECKING:
-    from ._app import App
 
 # Processes that are kept for later jobs. The worker's slots bound the number of busy processes.
 IDLE_MAX = max(8, os.cpu_count() or 1)
@@ -45,15 +42,12 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 _KILLED = Outcome(error="the task's process was killed, because its attempt ended")
 
-# Lets a child find a task after it has imported the task's module.
-apps: weakref.WeakSet[App] = weakref.WeakSet()
-
 
 class ProcessPool:
     """Child processes that run one job at a time. They are spawned, because the worker has
     threads whose locks a forked child would inherit."""
 
-    def __init__(self, app: App, offered: Map) -> None:
+    def __init__(self, app: Registry, offered: Map) -> None:
         self._app, self._offered = app, offered
         self._lock = threading.Lock()
         self._idle: list[_Child] = []  # Some may still be importing the application.
@@ -198,7 +192,7 @@ class _Overdue(Exception):
 
 
 class _Child:
-    def __init__(self, app: App, grant: Grant) -> None:
+    def __init__(self, app: Registry, grant: Grant) -> None:
         self.grant = grant
         spawn = multiprocessing.get_context("spawn")
         self._connection, connection = spawn.Pipe()

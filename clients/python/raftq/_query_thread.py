@@ -10,10 +10,8 @@ import importlib
 import sys
 from collections.abc import Iterator
 from concurrent import futures
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from ._context import Context
+from ._context import Context
 
 
 @contextlib.contextmanager

@@ -13,8 +13,7 @@ from uuid import UUID
 from ._context import Context, activated, active
 from ._core import JOB_BYTES_MAX, Map, _check_at_most_once, new_job_id
 from ._handles import JobHandle
-from ._meta import ORIGIN, POSITIONAL, SHARED_QUEUE, UNSET
-from ._neighbours import implementation_of
+from ._meta import ORIGIN, POSITIONAL, SHARED_QUEUE, UNSET, implementation_of
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, JobOptions, binary_id, convert_options, label
 from ._signature import Signature
 from ._workflow import Parallel, Step

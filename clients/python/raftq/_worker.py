@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Sequence
 from sys import modules
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ._apply import warn_of_unapplied
 from ._attempt import (
@@ -44,10 +44,8 @@ from ._neighbours import Neighbours, with_label
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
 from ._query_thread import close_connections
+from ._registry import Registry
 from ._sentry import attempt_scope
-
-if TYPE_CHECKING:
-    from ._app import App
 
 # The delay before a job whose inputs could not be read is tried again.
 INPUTS_DELAY_S = 1.0
@@ -57,7 +55,7 @@ NEIGHBOUR_DELAY_MS = 500
 
 
 class _Worker(Worker):
-    def __init__(self, app: App, **settings: Any) -> None:
+    def __init__(self, app: Registry, **settings: Any) -> None:
         super().__init__(app._addresses(), **settings)
         self._check = threading.Thread(target=warn_of_unapplied, args=(app,), daemon=True)
         self.live_logs = LiveLogs(self)
@@ -92,7 +90,7 @@ class _Worker(Worker):
 
 
 class TaskWorker:
-    def __init__(self, app: App, queues: Sequence[str] | None, **settings: Any) -> None:
+    def __init__(self, app: Registry, queues: Sequence[str] | None, **settings: Any) -> None:
         known = sorted(app._queues())
         if not known:
             raise ValueError("the application has no tasks: import the modules that define them")
