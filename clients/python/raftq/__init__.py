@@ -16,42 +16,42 @@ import sys as _sys
 import types as _types
 import typing as _typing
 
-from . import _core
+from . import _core, _released_paths
 from ._app import App as App
-from ._checkpoints import Checkpoint as Checkpoint
-from ._codec import register_type as register_type
-from ._context import Context as Context
-from ._context import current as current
+from ._cluster._checkpoints import Checkpoint as Checkpoint
+from ._job._context import Context as Context
+from ._job._context import current as current
+from ._values._codec import register_type as register_type
 
 if _typing.TYPE_CHECKING:  # This class replaces that of `_core`, but mypy keeps the first import.
     from ._errors import RetryAfter as RetryAfter
 
+from ._cluster._workflow_info import StatusCounts as StatusCounts
+from ._cluster._workflow_info import WorkflowFailure as WorkflowFailure
+from ._cluster._workflow_info import WorkflowInfo as WorkflowInfo
+from ._cluster._workflow_info import WorkflowStage as WorkflowStage
 from ._core import *  # type: ignore[assignment]  # noqa: F403
 from ._errors import AttemptEnded as AttemptEnded
 from ._errors import JobCancelled as JobCancelled
 from ._errors import JobFailed as JobFailed
 from ._errors import ResultTimeout as ResultTimeout
 from ._errors import RetryAfter as RetryAfter
-from ._handles import JobHandle as JobHandle
-from ._handles import JobInfo as JobInfo
-from ._handles import JobList as JobList
-from ._handles import Progress as Progress
-from ._hooks import AttemptOutcome as AttemptOutcome
-from ._hooks import Submission as Submission
+from ._job._steps import Cursor as Cursor
 from ._options import Duration as Duration
 from ._options import Resources as Resources
-from ._steps import Cursor as Cursor
-from ._task import AsyncTask as AsyncTask
-from ._task import Task as Task
+from ._tasks._handles import JobHandle as JobHandle
+from ._tasks._handles import JobInfo as JobInfo
+from ._tasks._handles import JobList as JobList
+from ._tasks._handles import Progress as Progress
+from ._tasks._hooks import AttemptOutcome as AttemptOutcome
+from ._tasks._hooks import Submission as Submission
+from ._tasks._task import AsyncTask as AsyncTask
+from ._tasks._task import Task as Task
+from ._tasks._workflow import Parallel as Parallel
+from ._tasks._workflow import Step as Step
+from ._tasks._workflow import gather as gather
 from ._testing import MemoryQueue as MemoryQueue
 from ._testing import SubmittedJob as SubmittedJob
-from ._workflow import Parallel as Parallel
-from ._workflow import Step as Step
-from ._workflow import gather as gather
-from ._workflow_info import StatusCounts as StatusCounts
-from ._workflow_info import WorkflowFailure as WorkflowFailure
-from ._workflow_info import WorkflowInfo as WorkflowInfo
-from ._workflow_info import WorkflowStage as WorkflowStage
 
 # ruff: noqa: F405
 __all__ = [
@@ -127,4 +127,5 @@ class _Package(_types.ModuleType):
         super().__setattr__(name, value)
 
 
+_released_paths.install()
 _sys.modules[__name__].__class__ = _Package

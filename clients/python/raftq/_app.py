@@ -13,13 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, overload
 from uuid import UUID
 
-from ._addresses import checked_addresses
-from ._apply import RULES, apply
-from ._context import Context
+from ._cluster._addresses import checked_addresses
 from ._core import Map, _checked_resources
-from ._event_loop import EventLoop
-from ._handles import JobHandle
-from ._hooks import AttemptOutcome, Hook, Submission
+from ._job._context import Context
+from ._job._event_loop import EventLoop
 from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, owner_of, project_of, root_of
 from ._options import (
     Duration,
@@ -32,11 +29,14 @@ from ._options import (
     milliseconds,
     positive_or_none,
 )
-from ._registry import Cron, Registry
-from ._task import AsyncTask, BaseTask, Task
+from ._running._worker import TaskWorker
+from ._tasks._apply import RULES, apply
+from ._tasks._handles import JobHandle
+from ._tasks._hooks import AttemptOutcome, Hook, Submission
+from ._tasks._registry import Cron, Registry
+from ._tasks._task import AsyncTask, BaseTask, Task
+from ._tasks._workflow import Step
 from ._testing import MemoryQueue
-from ._worker import TaskWorker
-from ._workflow import Step
 
 if TYPE_CHECKING:
     from typing_extensions import ParamSpec, Unpack

@@ -11,10 +11,10 @@ import sys
 from collections.abc import Sequence
 
 from . import _core, _dev
-from ._addresses import checked_addresses
 from ._app import App
-from ._apply import apply
-from ._logs import FORMAT
+from ._cluster._addresses import checked_addresses
+from ._running._logs import FORMAT
+from ._tasks._apply import apply
 
 
 class _UsageError(Exception):

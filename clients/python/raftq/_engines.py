@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from ._addresses import find_addresses
-from ._causes import cause_of
+from ._cluster._addresses import find_addresses
+from ._cluster._causes import cause_of
 from ._core import (
     CHECK_NEEDS,
     FINAL,

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from ._checkpoints import Write, check_totals
+from ._cluster._checkpoints import Write, check_totals
 from ._core import FINAL, Map
 from ._errors import AttemptEnded, is_consequence
 

@@ -14,18 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._attempt import (
-    Outcome,
-    conclude,
-    copy_of,
-    find_task,
-    limit_delay,
-    read_inputs,
-    relay,
-    run_attempt,
-)
-from ._backend import check_same_task
-from ._context import Context
+from ._cluster._backend import check_same_task
 from ._core import (
     ALREADY_EXISTS,
     FAILED_PRECONDITION,
@@ -38,13 +27,24 @@ from ._core import (
     Result,
 )
 from ._errors import JobFailed
-from ._event_loop import EventLoop
-from ._handles import JobHandle
-from ._logs import JobLog, capturing, sink
+from ._job._context import Context
+from ._job._event_loop import EventLoop
 from ._memory_jobs import MemoryJob, MemoryStore, workflow_of
 from ._meta import RELAY_TASK, visible
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY, Duration, milliseconds
-from ._signature import arguments_of
+from ._running._attempt import (
+    Outcome,
+    conclude,
+    copy_of,
+    find_task,
+    limit_delay,
+    read_inputs,
+    relay,
+    run_attempt,
+)
+from ._running._logs import JobLog, capturing, sink
+from ._tasks._handles import JobHandle
+from ._values._signature import arguments_of
 
 if TYPE_CHECKING:
     from ._app import App

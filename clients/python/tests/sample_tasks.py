@@ -15,7 +15,7 @@ from typing import Optional
 import raftq
 
 # The tests expect every progress report, even on a loaded machine.
-raftq._progress.TIMEOUT_S = 60
+raftq._running._progress.TIMEOUT_S = 60
 
 app = raftq.App(token=os.environ.get("SUBMIT_TOKEN"))
 trace: ContextVar[Optional[str]] = ContextVar("trace", default=None)

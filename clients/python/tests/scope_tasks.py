@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Optional
 
 import raftq
+from raftq._job import _scope
 from support import DEADLINE_S, until
 
 app = raftq.App(defaults={"backoff": "1ms", "kill_after": "1m", "lease": "5m"})
@@ -201,7 +202,7 @@ async def leaves_a_step(path: Path) -> None:
         finally:
             note(path, "unwound")
 
-    raftq._scope.UNWIND_S = DEADLINE_S  # A stall must not cut the `finally` block short.
+    _scope.UNWIND_S = DEADLINE_S  # A stall must not cut the `finally` block short.
     step = asyncio.ensure_future(raftq.current().astep("hang", hang))
     await asyncio.wait([step], timeout=0.05)
 

@@ -5,7 +5,7 @@ import unittest
 from concurrent.futures import Future
 from unittest import mock
 
-from raftq._backend import Cluster, _Submit
+from raftq._cluster._backend import Cluster, _Submit
 from raftq._core import RESOURCE_EXHAUSTED, Refused
 from support import DEADLINE_S
 

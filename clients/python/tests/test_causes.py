@@ -4,7 +4,7 @@ import unittest
 from pathlib import Path
 
 import raftq
-from raftq._causes import cause_of, cause_of_error
+from raftq._cluster._causes import cause_of, cause_of_error
 
 SAMPLES = Path(__file__).resolve().parents[3] / "tests/support/causes.txt"
 

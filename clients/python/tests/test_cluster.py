@@ -12,7 +12,7 @@ from unittest import mock
 
 import raftq
 import sample_tasks as tasks
-from raftq._apply import warn_of_unapplied
+from raftq._tasks._apply import warn_of_unapplied
 from support import DEADLINE_S, Cluster, until
 
 UNAPPLIED = """

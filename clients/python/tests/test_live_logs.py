@@ -3,7 +3,7 @@
 import unittest
 
 import step_tasks as tasks
-from raftq._logs import HEAD_BYTES, TAIL_BYTES, JobLog
+from raftq._running._logs import HEAD_BYTES, TAIL_BYTES, JobLog
 from step_support import ClusterCase
 from support import DEADLINE_S, until
 

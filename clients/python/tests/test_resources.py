@@ -9,7 +9,7 @@ import unittest
 from unittest import mock
 
 import raftq
-from raftq._grant import gpu_warning
+from raftq._running._grant import gpu_warning
 from resource_tasks import app, environment, granted, hold
 from support import DEADLINE_S, Cluster, until
 

@@ -71,7 +71,7 @@ class Everywhere:
                 self.assertEqual(job.info().attempt, 2)
 
     def test_a_step_is_cancelled_after_kill_after(self):
-        self.addCleanup(setattr, raftq._scope, "UNWIND_S", raftq._scope.UNWIND_S)
+        self.addCleanup(setattr, raftq._job._scope, "UNWIND_S", raftq._job._scope.UNWIND_S)
         for task in tasks.LEAVING:
             with self.subTest(task.name):
                 task.submit(path := self.new_path()).result(DEADLINE_S)

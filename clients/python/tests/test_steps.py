@@ -9,7 +9,7 @@ from uuid import UUID
 
 import raftq
 import step_tasks as tasks
-from raftq._checkpoints import ClusterStore
+from raftq._cluster._checkpoints import ClusterStore
 from step_support import Case, ClusterCase, MemoryCase, words
 from support import DEADLINE_S, until
 

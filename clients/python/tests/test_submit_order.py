@@ -8,8 +8,8 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 import raftq
-from raftq._backend import _request_limit_s
-from raftq._submit_order import OrderedSubmit
+from raftq._cluster._backend import _request_limit_s
+from raftq._cluster._submit_order import OrderedSubmit
 from support import DEADLINE_S, Cluster, until
 
 FULL = raftq.Refused("full", raftq.RESOURCE_EXHAUSTED, "RESOURCE_EXHAUSTED")

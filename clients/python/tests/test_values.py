@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, NewType, Optional, TypedDict, Union
 from uuid import UUID
 
-from raftq._codec import Mismatch, UnknownField, convert_at, converter, dumps
 from raftq._options import milliseconds
+from raftq._values._codec import Mismatch, UnknownField, convert_at, converter, dumps
 
 
 class Colour(enum.Enum):

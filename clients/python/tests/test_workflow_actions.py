@@ -20,7 +20,7 @@ class Everywhere:
             return counts.pending + counts.running == 0
 
         until(is_finished, "the workflow to finish")
-        with mock.patch("raftq._handles.CAUSE_SEARCH_S", DEADLINE_S):
+        with mock.patch("raftq._tasks._handles.CAUSE_SEARCH_S", DEADLINE_S):
             with self.assertRaises(raftq.JobFailed) as caught:
                 job.result(DEADLINE_S)
         return caught.exception.cause

@@ -23,15 +23,15 @@ from django.db import close_old_connections, reset_queries
 from django.utils.module_loading import autodiscover_modules, import_string
 
 from .._app import App
-from .._context import Context
-from .._event_loop import EventLoop
-from .._hooks import AttemptOutcome
+from .._job._context import Context
+from .._job._event_loop import EventLoop
 from .._meta import Identity
-from .._workflow import Parallel, Step
+from .._tasks._hooks import AttemptOutcome
+from .._tasks._workflow import Parallel, Step
 from ._commit import on_commit
 
 if TYPE_CHECKING:
-    from .._task import BaseTask
+    from .._tasks._task import BaseTask
 
 __all__ = ["app", "submit_on_commit"]
 

@@ -11,9 +11,9 @@ from typing import Any
 
 from django.db import transaction
 
-from .._backend import request_limit
+from .._cluster._backend import request_limit
 from .._core import RaftqError, log
-from .._workflow import Step
+from .._tasks._workflow import Step
 
 # The timeout of a transaction's further submits, once one has waited in vain for the cluster.
 AFTER_OUTAGE_S = 1.0

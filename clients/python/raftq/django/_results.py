@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 
 from django.conf import settings
 
-from .._context import Context
 from .._core import Map
-from .._handles import JobInfo
+from .._job._context import Context
 from .._meta import DJANGO, POSITIONAL
-from .._signature import Signature
+from .._tasks._handles import JobInfo
+from .._values._signature import Signature
 from . import app
 from ._api import api_of
 from ._history import Attempt, describe_error

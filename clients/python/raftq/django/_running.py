@@ -17,11 +17,11 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from .._attempt import _encode_result, _has_retry, _is_last, decisive_error, failure
-from .._backend import request_limit
-from .._context import current
+from .._cluster._backend import request_limit
 from .._core import Map, RaftqError
-from .._threads import Threads
+from .._job._context import current
+from .._job._threads import Threads
+from .._running._attempt import _encode_result, _has_retry, _is_last, decisive_error, failure
 from . import app
 from ._api import api_of
 from ._history import Attempt, earlier_attempts

@@ -13,13 +13,13 @@ from django.core import checks
 from django.db import transaction
 from django.utils import timezone
 
-from .._context import Context
 from .._core import NOT_FOUND, Refused, new_job_id
 from .._core import RetryAfter as RetryAfter  # Release 0.3.0 had this name here.
-from .._handles import _info
+from .._job._context import Context
 from .._meta import DJANGO
 from .._options import PRIORITY, JobOptions, binary_id, checked_name, convert_options
-from .._task import Task
+from .._tasks._handles import _info
+from .._tasks._task import Task
 from . import _registry, app
 from ._api import DEFAULT, api_of, calling_api
 from ._commit import on_commit
@@ -27,7 +27,7 @@ from ._history import attempts_of
 from ._results import Enqueued, add_attempts, as_json, new_result, stored_result, time_of, update
 
 if TYPE_CHECKING:
-    from .._task import BaseTask
+    from .._tasks._task import BaseTask
 
 _BaseBackend: Any = DEFAULT.backend
 

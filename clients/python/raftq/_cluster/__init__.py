@@ -1,0 +1,1 @@
+"""Reaches the cluster, and reads its responses."""

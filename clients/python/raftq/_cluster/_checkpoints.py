@@ -1,0 +1,195 @@
+"""The saved steps and cursors of a job, their limits, and the places that store them."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import Any, Literal, NamedTuple, Protocol
+
+from .._core import (
+    ALREADY_EXISTS,
+    INVALID_ARGUMENT,
+    NOT_FOUND,
+    PERMISSION_DENIED,
+    READ_CHECKPOINTS,
+    STALE_FENCE,
+    TRY_SECONDS,
+    UNAUTHENTICATED,
+    WRITE_CHECKPOINT,
+    Client,
+    Final,
+    Job,
+    Map,
+    RaftqError,
+    _warn,
+)
+from .._errors import AttemptEnded
+
+Kind = Literal["step", "cursor"]
+
+NAME_BYTES_MAX = 128
+VALUE_BYTES_MAX = 64 << 10
+
+# The limits of one job.
+CHECKPOINTS_MAX = 1000
+CHECKPOINT_BYTES_MAX = 1 << 20
+
+# The timeout of a request doubles from this value, so that a frozen leader is soon given up.
+FIRST_TIMEOUT_S = 1.5
+
+# The longest timeout of a read, whose response can have 1 MiB.
+READ_TIMEOUT_MAX_S = 60.0
+
+# The pause before a request is repeated while the cluster is unavailable.
+RETRY_PAUSE_S = 0.1
+
+# The errors of an attempt that the cluster has ended.
+_ENDED = (STALE_FENCE, NOT_FOUND)
+
+_INVALID_IN_NAME = re.compile("[\x00-\x1f\x7f\ud800-\udfff]")
+
+
+@dataclass(frozen=True)
+class Checkpoint:
+    """A step or cursor that an attempt has saved."""
+
+    name: str
+    kind: Kind
+    value: Any
+    """The JSON value, or bytes if another kind of worker has saved something else."""
+    attempt: int
+    saved_at: datetime
+    duration: timedelta | None
+    """How long a step ran."""
+
+
+def checkpoint_of(saved: Map) -> Checkpoint:
+    try:
+        value = json.loads(saved["value"])
+    except ValueError:
+        value = saved["value"]
+    duration_ms = saved.get("duration_ms")
+    return Checkpoint(
+        name=saved["name"],
+        kind=saved["kind"],
+        value=value,
+        attempt=saved["attempt"],
+        saved_at=datetime.fromtimestamp(saved["saved_ms"] / 1000, timezone.utc),
+        duration=None if duration_ms is None else timedelta(milliseconds=duration_ms),
+    )
+
+
+def check_name(name: object) -> None:
+    if (
+        not isinstance(name, str)
+        or _INVALID_IN_NAME.search(name)
+        or not 1 <= len(name.encode()) <= NAME_BYTES_MAX
+    ):
+        raise Final(
+            f"invalid name {name!r} of a step or cursor: expected a string of 1 to "
+            f"{NAME_BYTES_MAX} bytes without control characters"
+        )
+
+
+class Write(NamedTuple):
+    """A change to one checkpoint. Repeating it is harmless."""
+
+    kind: Kind
+    name: str
+    value: bytes
+    is_progress: bool = True
+    """Whether the value is new, which restores the job's retries."""
+    version: int = 0
+    duration_ms: int | None = None
+
+
+class Store(Protocol):
+    """One attempt's access to its job's checkpoints. The methods block, and raise Final,
+    AttemptEnded or RaftqError."""
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the job is known to have had no checkpoints when the attempt started."""
+
+    def read(self) -> list[Map]: ...
+
+    def write(self, write: Write) -> None: ...
+
+
+class NoStore:
+    """Discards the checkpoints of a task that is called as a function."""
+
+    is_new = True
+
+    def read(self) -> list[Map]:
+        return []
+
+    def write(self, write: Write) -> None:
+        pass
+
+
+def check_totals(saved: Mapping[str, Map], write: Write) -> None:
+    """Enforces the limits of a whole job where there is no cluster to do so."""
+    others = [len(each["value"]) for name, each in saved.items() if name != write.name]
+    if len(others) >= CHECKPOINTS_MAX:
+        limit = f"{CHECKPOINTS_MAX} steps and cursors: use one cursor for a loop"
+    elif sum(others) + len(write.value) > CHECKPOINT_BYTES_MAX:
+        limit = f"{CHECKPOINT_BYTES_MAX} bytes of saved values: save references to the data"
+    else:
+        return
+    raise Final(f"cannot save {write.name!r}, because a job may have at most {limit}")
+
+
+class ClusterStore:
+    """Repeats each request until the cluster decides it, or the attempt ends."""
+
+    def __init__(self, client: Client, job: Job) -> None:
+        self._client, self._job = client, job
+        self.is_new = not job.has_checkpoints
+
+    def read(self) -> list[Map]:
+        body = {"id": self._job.id, "fence": self._job.fence}
+        return list(self._call(READ_CHECKPOINTS, body)["checkpoints"])
+
+    def write(self, write: Write) -> None:
+        job = self._job
+        body = {
+            "job": job.id,
+            "fence": job.fence,
+            "operation": f"save_{write.kind}",
+            "name": write.name,
+            "value": write.value,
+            "version": write.version,
+            "duration_ms": write.duration_ms,
+        }
+        self._call(WRITE_CHECKPOINT, body)
+        if write.is_progress:
+            job.retries_left = job.retries
+
+    def _call(self, kind: int, body: Map) -> Map:
+        """A cancelled attempt also tries: after a timeout, or while its worker is stopping, the
+        cluster accepts its saves until it is reported."""
+        job, worker, timeout = self._job, self._job._worker, FIRST_TIMEOUT_S
+        longest = READ_TIMEOUT_MAX_S if kind == READ_CHECKPOINTS else TRY_SECONDS
+        while True:
+            try:
+                return self._client.call(kind, body, timeout, one_try=timeout)
+            except RaftqError as error:
+                if error.code in (ALREADY_EXISTS, INVALID_ARGUMENT):
+                    raise Final(error.args[0]) from None
+                if error.code in _ENDED:
+                    with worker._changed:  # A heartbeat would say so only later.
+                        worker._withdraw([job.fence])
+                if job.cancelled() and (error.code in _ENDED or job._is_overdue()):
+                    raise AttemptEnded from error
+                # Both occur for a moment while the worker's token is replaced.
+                if error.is_final() and error.code not in (UNAUTHENTICATED, PERMISSION_DENIED):
+                    raise
+                _warn("checkpoints", f"job {job.id.hex()} is waiting for the cluster: {error}")
+                time.sleep(max(RETRY_PAUSE_S, error.retry_after or 0))
+            self._client._leader = worker._leader  # Heartbeats find a new leader first.
+            timeout = min(2 * timeout, longest)

@@ -1,0 +1,1 @@
+"""What a running task uses: its context, steps and cursors."""

@@ -1,0 +1,194 @@
+"""What a running task knows about its job."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from .._cluster._checkpoints import NoStore, Store
+from .._core import KILL_AFTER_MS
+from .._values._signature import arguments_of
+from ._steps import Cursor, Ledger
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from typing_extensions import ParamSpec
+
+    P = ParamSpec("P")
+
+T = TypeVar("T")
+
+
+def _ignore_progress(percent: int, note: str | None) -> None:
+    pass
+
+
+def _no_timeout() -> None:
+    pass
+
+
+@dataclass
+class Context:
+    """One attempt at a job. `raftq.current()` returns it."""
+
+    id: str
+    """The job's id. It is the same in every attempt, so it can serve as an idempotency key."""
+    task: str
+    queue: str
+    attempt: int = 1
+    """The number of this attempt, from 1."""
+    retries_left: int = 0
+    """The number of further attempts if this one fails. Saving progress restores all retries."""
+    fence: int = 0
+    """A fencing token, which is higher than that of every earlier attempt."""
+    group: str | None = None
+    meta: Mapping[str, str] = field(default_factory=dict)
+    _is_cancelled: Callable[[], bool] = field(default=bool, repr=False)
+    _report_progress: Callable[[int, str | None], None] = field(
+        default=_ignore_progress, repr=False
+    )
+    failure: str | None = None
+    """In a task that `on_failure` started: the error of the first step that failed."""
+    _timeout_error: Callable[[], str | None] = field(default=_no_timeout, repr=False)
+    _payload: bytes = field(default=b"", repr=False)
+    _stored_meta: Mapping[str, str] = field(default_factory=dict, repr=False)
+    _can_postpone: bool = field(default=True, repr=False)
+    """Whether a request for a delay would use no retry."""
+    slots: int = 1
+    """How many of its worker's slots the job has."""
+    resources: Mapping[str, int | list[str]] = field(default_factory=dict)
+    """For each resource that the job needs: the amount, or the devices that it has received."""
+    _retries: int = field(default=0, repr=False)
+    _at_most_once: bool = field(default=False, repr=False)
+    _store: Store = field(default=NoStore(), repr=False, compare=False)
+    _has_returned: bool = field(default=False, repr=False, compare=False)
+    _counts_delays: bool = field(default=False, repr=False)
+    """Whether the cluster can use a retry for a chosen delay. That needs level 9."""
+    _kill_after: float = field(default=KILL_AFTER_MS / 1000, repr=False)
+    _is_stopping: Callable[[], bool] = field(default=bool, repr=False)
+    """Whether the grace period is over, and the worker only waits for the running steps."""
+    _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
+    _note_steps: Callable[[bool], object] = field(default=bool, repr=False, compare=False)
+    """Tells the worker whether a step is running."""
+    _forgiven: int = field(default=0, repr=False, compare=False)
+    """The number of attempts before the job's last known progress."""
+    _steps_left_running: int = field(default=0, repr=False, compare=False)
+    _late_errors: tuple[BaseException, ...] = field(default=(), repr=False, compare=False)
+    """The errors of steps that the task had stopped waiting for."""
+    _main_task: asyncio.Task[Any] | None = field(default=None, repr=False, compare=False)
+    """Set while an async task's own coroutine runs."""
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """The submitted arguments by name, as JSON values."""
+        return arguments_of(self._payload)
+
+    def cancelled(self) -> bool:
+        """Whether the attempt was cancelled, timed out or moved to another worker."""
+        ledger: Ledger | None = vars(self).get("_steps")
+        return self._is_cancelled() or ledger is not None and ledger.scope.is_abandoned()
+
+    def progress(self, percent: float, note: str | None = None) -> None:
+        """Reports progress, limited to 0 to 100, without blocking. Only the latest is sent."""
+        if not isinstance(percent, (int, float)):
+            raise ValueError(f"invalid percent {percent!r}: expected a number from 0 to 100")
+        if not isinstance(note, (str, type(None))):
+            raise TypeError(f"invalid note {note!r}: expected a string")
+        whole = 0 if math.isnan(percent) else int(min(max(percent, 0), 100))
+        self._report_progress(whole, note and note.encode(errors="replace").decode())
+
+    def devices(self, name: str) -> list[str]:
+        """Returns the job's devices of a resource. The list is empty if it has none."""
+        grant = self.resources.get(name)
+        return list(grant) if isinstance(grant, list) else []
+
+    def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Calls a function and saves its result, unless an earlier attempt has done so. Either way,
+        returns the value as the function's return hint restores it from JSON.
+
+        A step runs at least once, and an exception is not saved. Raises Final for a repeated name
+        or a value that cannot be saved, and AttemptEnded, which a task should not catch. Waits
+        while the cluster is unavailable.
+        """
+        result: T = self._ledger.step(name, function, args, kwargs)
+        return result
+
+    async def astep(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Like `step`, for an async function. It does not block the event loop."""
+        result: T = await self._ledger.astep(name, function, args, kwargs)
+        return result
+
+    def cursor(self, name: str, initial: T, *, hint: Any = None) -> Cursor[T]:
+        """Opens a cursor, which has the last saved value, or else `initial`.
+
+        Its values have the class of `initial`, or are plain JSON if that is. `hint` gives another
+        type, such as `list[UUID]`.
+        """
+        return self._ledger.cursor(name, initial, hint)
+
+    async def acursor(self, name: str, initial: T, *, hint: Any = None) -> Cursor[T]:
+        """Like `cursor`, without blocking the event loop."""
+        await self._ledger.aread()
+        return self._ledger.cursor(name, initial, hint)
+
+    @property
+    def _ledger(self) -> Ledger:
+        """Created at first use, because most jobs have no steps. `setdefault` is atomic."""
+        known = vars(self)
+        ledger: Ledger = known.get("_steps") or known.setdefault("_steps", Ledger(self))
+        return ledger
+
+    def _is_active(self) -> bool:
+        return active.get() is self
+
+    def _end_steps(self) -> None:
+        """Waits for the steps that outlive the task, and rejects new ones."""
+        self._has_returned = True
+        if "_steps" in self.__dict__:
+            self._steps_left_running = self._ledger.scope.close()
+            if not self._steps_left_running:
+                # The cycle would keep the arguments and saved values.
+                self.__dict__.pop("_steps", None)
+
+    def _detached(self) -> Context:
+        """Returns a copy that can be sent to another process."""
+        return replace(
+            self,
+            _is_cancelled=bool,
+            _is_stopping=bool,
+            _is_overdue=bool,
+            _note_steps=bool,
+            _report_progress=_ignore_progress,
+            _timeout_error=_no_timeout,
+            _store=NoStore(),
+        )
+
+
+active: ContextVar[Context | None] = ContextVar("raftq.current", default=None)
+
+
+def current() -> Context:
+    """Returns the job of the calling task. Raises RuntimeError outside a task."""
+    context = active.get()
+    if context is None:
+        raise RuntimeError(
+            "raftq.current() works only inside a task. In a thread that the task starts, pass "
+            "the value or use contextvars.copy_context()"
+        )
+    return context
+
+
+@contextlib.contextmanager
+def activated(context: Context) -> Iterator[None]:
+    token = active.set(context)
+    try:
+        yield
+    finally:
+        active.reset(token)

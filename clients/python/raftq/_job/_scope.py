@@ -1,0 +1,156 @@
+"""The running steps of one attempt, which decide when the attempt may end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
+
+from .._errors import AttemptEnded
+from ._event_loop import CANCEL_CHECK_S
+
+if TYPE_CHECKING:
+    from ._context import Context
+
+# How long a coroutine has to unwind after its attempt has given up on it.
+UNWIND_S = 0.5
+
+# An abort reaches a coroutine as the cancellation of its task. A step that may not start waits this
+# many checks for it, and raises AttemptEnded only if the task does not pass it on.
+CANCEL_CHECKS = 3
+
+_current: ContextVar[Run | None] = ContextVar("raftq.step", default=None)
+
+
+class Run:
+    """One call of a step's function together with its save, or one save of a cursor."""
+
+    def __init__(self, parent: Run | None, has_context: bool, is_step: bool = True) -> None:
+        self.parent, self.has_context, self.is_step = parent, has_context, is_step
+        self.started = time.monotonic()
+        self.task: asyncio.Task[Any] | None = None
+        self.is_saving = False
+        self.is_abandoned = False
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(token)
+
+
+class Scope:
+    """Admits steps and saves, and waits for them. Threads and coroutines can share it."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._runs: list[Run] = []
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
+        self._is_closed = False
+
+    def is_abandoned(self) -> bool:
+        """Whether the caller is in a step that the attempt no longer waits for."""
+        run = _current.get()
+        return run is not None and run.is_abandoned
+
+    def check(self) -> Run | None:
+        """Raises AttemptEnded if no step may start. Returns the step that the caller is in."""
+        context = self._context
+        with self._lock:
+            parent = self._enclosing()
+            if self._is_closed or context._is_cancelled() or context._has_returned and not parent:
+                raise AttemptEnded
+            return parent
+
+    def start_step(self) -> Run:
+        """Admits a step. After the grace period, one that is not nested waits for the abort,
+        because an earlier exception could cancel the running steps."""
+        if run := self._admit():
+            return run
+        while True:
+            time.sleep(CANCEL_CHECK_S)
+            self.check()
+
+    async def astart_step(self) -> Run:
+        if run := self._admit():
+            return run
+        while not self._context._is_cancelled() and not self._context._has_returned:
+            await asyncio.sleep(CANCEL_CHECK_S)
+        for _ in range(CANCEL_CHECKS):
+            await asyncio.sleep(CANCEL_CHECK_S)
+        raise AttemptEnded
+
+    def start_save(self, run: Run | None = None) -> Run:
+        """Admits the save of a step or, without `run`, of a cursor."""
+        with self._lock:
+            if self._is_closed or not run and self._context._has_returned and not self._enclosing():
+                raise AttemptEnded
+            if not run:
+                self._runs.append(run := Run(None, has_context=False, is_step=False))
+            run.is_saving = True
+            self._changed.notify_all()
+            return run
+
+    def end(self, run: Run) -> None:
+        with self._lock:
+            if run in self._runs:
+                self._runs.remove(run)
+            self._changed.notify_all()
+            if run.is_step and not self._has_steps():
+                self._context._note_steps(False)
+
+    def close(self) -> int:
+        """Gives the steps that outlive the task `kill_after` to finish, and waits for all saves.
+        Returns the number of steps that are still running."""
+        context = self._context
+        deadline = time.monotonic() + context._kill_after
+        with self._lock:
+            while self._has_calls() and time.monotonic() < deadline:
+                if self._is_closed or context._is_overdue():
+                    break
+                self._changed.wait(CANCEL_CHECK_S)
+            self._is_closed = True
+            for run in self._runs:
+                run.is_abandoned = not run.is_saving
+            for task in {run.task for run in self._runs if run.task}:
+                with contextlib.suppress(RuntimeError):  # Its loop is closed.
+                    task.get_loop().call_soon_threadsafe(task.cancel)
+            self._changed.wait_for(lambda: not any(run.task for run in self._runs), UNWIND_S)
+            while any(run.is_saving for run in self._runs) and not context._is_overdue():
+                self._changed.wait(CANCEL_CHECK_S)
+            return len(self._runs)
+
+    def _admit(self) -> Run | None:
+        context = self._context
+        with self._lock:
+            parent, is_first = self.check(), not self._has_steps()
+            if is_first:  # Before the check, so that the worker cannot miss a step that passes it.
+                context._note_steps(True)
+            if parent or not context._is_stopping():
+                self._runs.append(run := Run(parent, context._is_active()))
+                return run
+            if is_first:
+                context._note_steps(False)
+            return None
+
+    def _has_steps(self) -> bool:
+        return any(run.is_step for run in self._runs)
+
+    def _has_calls(self) -> bool:
+        with self._lock:
+            return not all(run.is_saving for run in self._runs)
+
+    def _enclosing(self) -> Run | None:
+        if (run := _current.get()) in self._runs:
+            return run
+        if self._context._is_active():
+            return None
+        # A new thread has no context variables. It probably works for the step that the task is in.
+        return next((run for run in self._runs if run.has_context and not run.is_saving), None)

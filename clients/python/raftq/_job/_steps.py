@@ -1,0 +1,305 @@
+"""Steps and cursors, with which a task resumes where an earlier attempt stopped."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import json
+import math
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+
+from .._cluster._checkpoints import Kind, Write, check_name
+from .._core import RETRY_AFTERS_MAX, Final, Map
+from .._errors import AttemptEnded
+from ._scope import Run, Scope
+from ._step_values import ValueCodec, hint_of_initial, hint_of_result
+from ._threads import Threads
+from ._turns import Turns
+
+if TYPE_CHECKING:
+    from ._context import Context
+
+T = TypeVar("T")
+
+_FAILED_STEP = "_raftq_step"
+
+
+class _Result(NamedTuple):
+    write: Write
+    value: Any
+    """The value as a later attempt would see it."""
+
+
+class Ledger:
+    """What one attempt knows about its job's checkpoints. Threads can share it."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.scope = Scope(context)
+        # One thread, so that coroutines get their results in the order of the saves.
+        self.sender = Threads(1)
+        self._saved: dict[str, Map] | None = {} if context._store.is_new else None
+        self._used: set[str] = set()  # the cursors, and the running and returned steps
+        # A timeout can interrupt a step's caller after the work is done. Its next call gets this.
+        self._results: dict[str, _Result] = {}
+        self._lock, self._loading = threading.Lock(), threading.Lock()
+        self._reads: dict[asyncio.AbstractEventLoop, asyncio.Future[Any]] = {}
+        self._turns: dict[asyncio.AbstractEventLoop, Turns] = {}
+
+    def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
+        codec = ValueCodec("step", name, hint_of_result(function, args))
+        if saved := self._claim("step", name):
+            return codec.decode(saved["value"])
+        run = None
+        try:  # A signal handler can raise anywhere, even in a `finally` or a context manager.
+            run = self.scope.start_step()
+            result = self._finished(run, codec, self._call(run, name, function, args, kwargs))
+            self.write(result.write)
+            self.scope.end(run)
+            return result.value
+        except BaseException as error:
+            self._used.discard(name)
+            if run:
+                self._fail(run, error)
+            raise
+
+    async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Map) -> Any:
+        codec = ValueCodec("step", name, hint_of_result(function, args))
+        await self.aread()
+        saved = self._claim("step", name)
+        try:
+            if saved:
+                await self._wait_for_turn(saved["position"])
+                return codec.decode(saved["value"])
+            run = await self.scope.astart_step()
+            if function is asyncio.to_thread and args:
+                value = await self._call_in_thread(run, name, args[0], args[1:], kwargs)
+            else:
+                value = await self._acall(run, name, function, args, kwargs)
+            with self._ended_on_error(run):
+                result = self._finished(run, codec, value)
+            await asyncio.wrap_future(self.save_later(run, lambda: self.write(result.write)))
+            # A turn takes many iterations of the loop. The task's own coroutine cannot race itself.
+            if self._turns or self._saved or asyncio.current_task() is not self._context._main_task:
+                await self._wait_for_turn(math.inf)
+            return result.value
+        except BaseException:
+            self._used.discard(name)
+            raise
+
+    def cursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
+        codec = ValueCodec("cursor", name, hint_of_initial(initial) if hint is None else hint)
+        saved = self._claim("cursor", name)
+        if saved:
+            return Cursor(self, codec, codec.decode(saved["value"]), saved)
+        return Cursor(self, codec, initial, {})
+
+    def read(self) -> dict[str, Map]:
+        """Returns the checkpoints of earlier attempts by name. Only the first call blocks."""
+        with self._loading:
+            if self._saved is None:
+                context = self._context
+                saved = context._store.read()
+                # Only the delays since the last progress count, and the assignment lacks that.
+                if any(context.attempt - each["attempt"] < RETRY_AFTERS_MAX for each in saved):
+                    context._can_postpone = not context._at_most_once
+                context._forgiven = max((each["attempt"] for each in saved), default=1) - 1
+                self._saved = {it["name"]: {**it, "position": at} for at, it in enumerate(saved)}
+            return self._saved
+
+    async def aread(self) -> None:
+        """The coroutines of a loop share one read, so that they continue together."""
+        loop = asyncio.get_running_loop()
+        read = self._reads.get(loop)
+        if self._saved is None and (read is None or read.done()):
+            read = self._reads[loop] = asyncio.wrap_future(self.sender.submit(self.read))
+        if read and not read.done():
+            await asyncio.shield(read)
+
+    def write(self, write: Write) -> None:
+        context = self._context
+        context._store.write(write)
+        if write.is_progress:
+            context.retries_left, context._forgiven = context._retries, context.attempt - 1
+            context._can_postpone = not context._at_most_once
+
+    def save_later(self, run: Run, save: Callable[[], T]) -> Future[T]:
+        """Ends a run with a save in another thread, which no cancellation can prevent."""
+
+        def save_and_end() -> T:
+            try:
+                return save()
+            finally:
+                self.scope.end(run)
+
+        with self._ended_on_error(run):
+            return self.sender.submit(save_and_end)
+
+    def _call(self, run: Run, name: str, function: Any, args: Any, kwargs: Map) -> object:
+        if name in self._results:
+            return None
+        with run.entered(), _NamingErrors(name):
+            value = function(*args, **kwargs)
+        if inspect.iscoroutine(value):
+            value.close()
+            raise Final(f"step {name!r} is async: use `await job.astep(...)`")
+        return value
+
+    async def _acall(self, run: Run, name: str, function: Any, args: Any, kwargs: Map) -> object:
+        if name in self._results:
+            return None
+        run.task = asyncio.current_task()
+        try:
+            with self._ended_on_error(run), run.entered(), _NamingErrors(name):
+                value = function(*args, **kwargs)
+                return await value if inspect.isawaitable(value) else value
+        finally:
+            run.task = None
+
+    async def _call_in_thread(
+        self, run: Run, name: str, function: Any, args: Any, kwargs: Map
+    ) -> object:
+        """A cancellation cannot stop a thread, so the attempt still waits for it. Its value is then
+        discarded, because the caller may have told it to stop early."""
+        thread: Future[None] = Future()
+
+        def call() -> object:
+            if not thread.set_running_or_notify_cancel():
+                return None
+            try:
+                with self._ended_on_error(run):
+                    return self._call(run, name, function, args, kwargs)
+            finally:
+                thread.set_result(None)
+
+        try:
+            return await asyncio.to_thread(call)
+        except BaseException:
+            thread.cancel()
+            thread.add_done_callback(lambda _: self.scope.end(run))
+            raise
+
+    def _finished(self, run: Run, codec: ValueCodec, value: object) -> _Result:
+        """Returns the step's first result, and admits its save."""
+        if self._context._is_cancelled() or run.is_abandoned:  # It may have returned early.
+            raise AttemptEnded
+        if codec.name not in self._results:
+            duration_ms = round((time.monotonic() - run.started) * 1000)
+            data = codec.encode(value)
+            write = Write("step", codec.name, data, duration_ms=duration_ms)
+            self._results.setdefault(codec.name, _Result(write, codec.decode(data)))
+        self.scope.start_save(run)
+        return self._results[codec.name]
+
+    async def _wait_for_turn(self, position: float) -> None:
+        loop = asyncio.get_running_loop()
+        if loop not in self._turns:
+            self._turns[loop] = Turns(loop)
+        await self._turns[loop].wait(position)
+
+    def _claim(self, kind: Kind, name: str) -> Map | None:
+        """Marks a name as used, and returns what an earlier attempt has saved under it."""
+        check_name(name)
+        self.scope.check()
+        if self._saved is None:
+            self.read()
+            self.scope.check()
+        saved = (self._saved or {}).get(name)
+        if saved and saved["kind"] != kind:
+            raise Final(
+                f"{name!r} was saved as a {saved['kind']}: use another name, or discard the job's "
+                "checkpoints with `raftq dead retry --restart`"
+            )
+        with self._lock:
+            if name in self._used:
+                raise Final(
+                    f"the name {name!r} is used twice in this attempt: give each step and cursor "
+                    "its own name, for example with the loop's item or the call's argument in it"
+                )
+            self._used.add(name)
+        return saved
+
+    @contextlib.contextmanager
+    def _ended_on_error(self, run: Run) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            self._fail(run, error)
+            raise
+
+    def _fail(self, run: Run, error: BaseException) -> None:
+        """Ends a run, and keeps its error if the task can no longer receive it. The error of an
+        abandoned step may only be a result of its cancellation."""
+        context = self._context
+        if context._has_returned and not run.parent and not run.is_abandoned:
+            with self._lock:
+                context._late_errors += (error,)
+        self.scope.end(run)
+
+
+class _NamingErrors:
+    """Records on an exception the innermost step that it came from."""
+
+    def __init__(self, step: str) -> None:
+        self._step = step
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, Exception):
+            vars(error).setdefault(_FAILED_STEP, self._step)
+
+
+def failed_step_line(error: BaseException) -> str:
+    """Returns the log line that names the step of an exception. The web UI looks for it."""
+    step = vars(error).get(_FAILED_STEP)
+    return f"raftq: step {json.dumps(step, ensure_ascii=False)} failed\n" if step else ""
+
+
+class Cursor(Generic[T]):
+    """A position in a loop that outlives the attempt. `Context.cursor` returns it."""
+
+    def __init__(self, ledger: Ledger, codec: ValueCodec, value: T, saved: Map) -> None:
+        self._ledger, self._codec, self._value = ledger, codec, value
+        self._data: bytes | None = saved.get("value")
+        self._version: int = saved.get("version", 0)
+        self._saving = threading.Lock()
+
+    def __repr__(self) -> str:
+        return f"<Cursor {self._codec.name!r}>"
+
+    @property
+    def value(self) -> T:
+        """The last saved value, or else the initial one."""
+        return self._value
+
+    def save(self, value: T) -> None:
+        """Replaces the value, and returns once a majority of the nodes has it on disk."""
+        data, scope = self._codec.encode(value), self._ledger.scope
+        run = scope.start_save()
+        try:
+            self._save(data)
+        finally:
+            scope.end(run)
+
+    async def asave(self, value: T) -> None:
+        """Like `save`, without blocking the event loop."""
+        data, scope = self._codec.encode(value), self._ledger.scope
+        run = scope.start_save()
+        await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
+
+    def _save(self, data: bytes) -> None:
+        value = self._codec.decode(data)
+        with self._saving:
+            # An unchanged value keeps its version, or later attempts would take it for progress.
+            if is_progress := data != self._data:
+                self._version += 1
+                self._data = None  # A save that fails may still be applied.
+            self._ledger.write(Write("cursor", self._codec.name, data, is_progress, self._version))
+            self._value, self._data = value, data

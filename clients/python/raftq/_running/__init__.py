@@ -1,0 +1,1 @@
+"""Runs attempts in a worker and its processes."""

@@ -1,0 +1,115 @@
+"""What a task's process and its worker tell each other during an attempt."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from concurrent import futures
+from multiprocessing.connection import Connection
+from typing import Any
+
+from .._cluster._checkpoints import Write
+from .._core import Final, Map
+from .._errors import AttemptEnded
+from .._job._context import Context
+from .._job._event_loop import CANCEL_CHECK_S
+from .._job._threads import Threads
+from ._logs import TAIL_BYTES
+
+# A result, and the exception that replaces it.
+Response = tuple[Any, "BaseException | None"]
+
+
+class Notice:
+    """A message that a process gets at most once in its life. Checking for it reads nothing, so
+    any thread can do that, and a signal handler can interrupt it."""
+
+    def __init__(self, reader: Connection) -> None:
+        self._reader = reader
+        self._is_read = False
+        self._text: str | None = None
+
+    def is_set(self) -> bool:
+        return self._reader.poll() or self._is_read
+
+    def text(self) -> str | None:
+        """Only the main thread may call this."""
+        if not self._is_read and self._reader.poll():
+            self._is_read = True
+            self._text = self._reader.recv()
+        return self._text
+
+
+class Link:
+    """One attempt's use of the process's connection, and its store. Once it is closed, a thread
+    that outlives the task cannot disturb the next job."""
+
+    def __init__(self, connection: Connection, is_new: bool) -> None:
+        self._connection, self.is_new = connection, is_new
+        self._pid = os.getpid()
+        self._sending, self._exchanging = threading.RLock(), threading.Lock()
+        self._exchanges = Threads(1)
+        self._is_closed = False
+
+    def log(self, text: str) -> None:
+        for start in range(0, len(text), TAIL_BYTES):
+            self._send("log", text[start : start + TAIL_BYTES])
+
+    def progress(self, percent: int, note: str | None) -> None:
+        self._send("progress", (percent, note))
+
+    def note_steps(self, is_running: bool) -> None:
+        self._send("steps", is_running)
+
+    def read(self) -> list[Map]:
+        return list(self._call(None))
+
+    def write(self, write: Write) -> None:
+        self._call(write)
+
+    def close(self) -> None:
+        """Waits for the requests that their callers have given up."""
+        self._exchanges.join()
+        with self._exchanging, self._sending:
+            self._is_closed = True
+
+    def _send(self, kind: str, value: object) -> None:
+        if os.getpid() == self._pid:  # A forked descendant must not write to the pipe.
+            with self._sending:
+                if not self._is_closed:
+                    self._connection.send((kind, value))
+
+    def _call(self, request: Write | None) -> Any:
+        if os.getpid() != self._pid:
+            raise Final("a process that a task has forked cannot use steps and cursors")
+        # In the main thread, a signal handler's exception could leave the response in the pipe.
+        result, error = self._exchanges.submit(lambda: self._exchange(request)).result()
+        if error:
+            raise error
+        return result
+
+    def _exchange(self, request: Write | None) -> Response:
+        with self._exchanging:
+            if self._is_closed:
+                raise AttemptEnded
+            self._send("checkpoint", request)
+            self._connection.poll(None)  # Under gevent, only this lets other threads run.
+            response: Response = self._connection.recv()
+            return response
+
+
+def respond(context: Context, request: Write | None, check: Callable[[], None]) -> Response:
+    """Serves a request in the worker. Meanwhile it calls `check`, which may raise."""
+    if request and request.kind == "step" and context._is_cancelled():
+        check()  # The process has not heard of the abort yet.
+        return None, AttemptEnded()
+    ledger = context._ledger
+    future = ledger.sender.submit(
+        lambda: ledger.write(request) if request else list(ledger.read().values())
+    )
+    while not futures.wait([future], CANCEL_CHECK_S).done:
+        check()
+    check()  # The process must have its notices before it starts another step.
+    error = future.exception()
+    return None if error else future.result(), error

@@ -1,0 +1,1 @@
+"""Declares and submits tasks, workflows and crons."""
