@@ -73,8 +73,8 @@ class Context:
     _is_stopping: Callable[[], bool] = field(default=bool, repr=False)
     """Whether the grace period is over, and the worker only waits for the running steps."""
     _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
-    _note_steps: Callable[[bool], object] = field(default=bool, repr=False, compare=False)
-    """Tells the worker whether a step is running."""
+    _has_yielded: bool = field(default=False, repr=False, compare=False)
+    """Unused, but a parameter of the released constructor."""
     _forgiven: int = field(default=0, repr=False, compare=False)
     """The number of attempts before the job's last known progress."""
     _steps_left_running: int = field(default=0, repr=False, compare=False)
@@ -82,6 +82,8 @@ class Context:
     """The errors of steps that the task had stopped waiting for."""
     _main_task: asyncio.Task[Any] | None = field(default=None, repr=False, compare=False)
     """Set while an async task's own coroutine runs."""
+    _note_steps: Callable[[bool], object] = field(default=bool, repr=False, compare=False)
+    """Tells the worker whether a step is running."""
 
     @property
     def arguments(self) -> dict[str, Any]:
