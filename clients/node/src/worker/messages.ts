@@ -11,6 +11,7 @@ import type { AbortCause } from '../errors.js';
 import type { FailedAttempt } from '../monitor.js';
 import type { WorkerState } from '../options.js';
 import type { Grant } from '../resources.js';
+import type { Declared } from './unapplied.js';
 
 /** How often the runner shows that its event loop is turning. It also does so after a handler. */
 export const PULSE_MS = 250;
@@ -27,6 +28,7 @@ export interface Settings {
   slots: number;
   resources: Grant;
   stuckMs: number | null;
+  declared: Declared;
 }
 
 export interface ThreadData {
@@ -57,5 +59,6 @@ export type ToRunner =
   | { type: 'info' | 'warn'; message: string }
   /** `timeout` is set if the attempt has failed for that reason. */
   | { type: 'failed'; message: string; attempt: FailedAttempt; timeout: string | undefined }
+  | { type: 'unapplied'; missing: string[] }
   | { type: 'state'; state: WorkerState }
   | { type: 'stopped'; error?: { code: string; message: string } | undefined };

@@ -17,6 +17,7 @@ import { LiveLogs } from './live-logs.js';
 import { SHUTDOWN_MESSAGE, type Settings, type ToProtocol, type ToRunner } from './messages.js';
 import { type Registered, Registrar, type Withdrawn } from './registrar.js';
 import { type Refill, Reporter } from './reporter.js';
+import { findUnapplied } from './unapplied.js';
 
 /** How often deadlines are checked. */
 const TICK_MS = 50;
@@ -287,7 +288,10 @@ export class Protocol {
     while (this.#needsSession()) {
       const registered = await this.#register();
       if (!registered) return;
-      if (!this.#session) this.#serveLogs();
+      if (!this.#session) {
+        this.#serveLogs();
+        void this.#checkDeclared();
+      }
       const session = this.#begin(registered);
       void this.#reserve(session);
       await this.#until(() => session.isOver || this.#isLeaving);
@@ -300,6 +304,12 @@ export class Protocol {
   /** Must follow the first registration, because the leader rejects an unknown worker. */
   #serveLogs(): void {
     void new LiveLogs(this.#settings, (key) => this.#attempts.find(key)).serve();
+  }
+
+  /** On this thread, a pending request ends with the worker. */
+  async #checkDeclared(): Promise<void> {
+    const missing = await findUnapplied(this.#settings.connection, this.#settings.declared);
+    if (missing.length > 0) this.#send({ type: 'unapplied', missing });
   }
 
   /** Retries while the cluster is unavailable. Returns nothing if the worker must stop. */

@@ -141,6 +141,12 @@ class Runner {
         if (message.timeout === undefined) break;
         monitor.notify(new Aborted('timeout', message.timeout), message.attempt);
         break;
+      case 'unapplied':
+        monitor.logger.warn(
+          `the cluster lacks the declared ${message.missing.join(', ')}: ` +
+            'run `raftq-node apply` or call app.apply()',
+        );
+        break;
       case 'state':
         this.#onState(message.state);
         break;
@@ -352,7 +358,10 @@ export async function work(
   try {
     onState('connecting');
     const isNamed = options.name !== undefined;
-    await runner.run({ connection, name, isNamed, queues, tags, slots, resources, stuckMs });
+    const declared = { rules: app.rules, crons: app.crons.map((cron) => cron.name) };
+    await runner.run({
+      connection, name, isNamed, queues, tags, slots, resources, stuckMs, declared,
+    });
   } catch (error) {
     app.monitor.notify(error);
     throw error;
