@@ -3,7 +3,8 @@
 All processes append their events to one file, so an event's position is its place in a causal
 order. Violations follow from that order. Times only excuse what a stalled host can cause.
 
-    start, exit  a handler was called, and has ended. `start` has what the attempt `inherited`.
+    start, exit  a handler was called, and has ended. `start` has what the attempt `inherited`,
+                 and `exit` has the `outcome` `ok` if the handler has returned a value.
     begin, end   a step or a cursor's item, whose `outcome` is `ok`, `failed` or `aborted`
     saved        a step has returned its `value` to the handler
     context      the attempt has left a context variable set
@@ -12,6 +13,7 @@ order. Violations follow from that order. Times only excuse what a stalled host 
     ran          a job of the other kinds of program has run, with its `id` and `inputs`
     rejected     a submit has failed
     submitted    all calls of a program have returned
+    fail         an op of that name has failed
     hang, deploy an op of that name has begun
 """
 
@@ -24,7 +26,7 @@ from generator import GRACE_MS, KILL_AFTER_MS
 RULES = {
     1: "nothing outlives its attempt",
     2: "nothing passes between attempts",
-    3: "a deploy repeats no step",
+    3: "a deploy honours the grace and repeats no step",
     4: "submits keep their order",
     5: "a flow is a graph",
 }
@@ -36,9 +38,8 @@ PROGRAMS_PER_EXERCISE = 50
 LATE_JOBS_MAX = 3
 LATE_JOB_MS = 100
 
-# A step has outlasted the grace if it took this long. The rest allows for the delay with which a
-# task's thread or process learns that its worker is stopping.
-OUTLASTED_MS = GRACE_MS // 2
+# Clocks and timers are rounded, so the grace period can seem this short.
+GRACE_MS_MIN = GRACE_MS - 20
 
 
 class Violation(NamedTuple):
@@ -55,6 +56,8 @@ class Verdict:
     excused: Counter = field(default_factory=Counter)
     # Steps and items that began again without a planned failure, whether excused or not.
     repeated: int = 0
+    # Attempts that a deploy has ended.
+    requeued: int = 0
 
     def neglected_rules(self, programs):
         least = max(1, programs // PROGRAMS_PER_EXERCISE)
@@ -85,7 +88,7 @@ def program_of(event):
 def all_ops(ops):
     for op in ops:
         yield op
-        for branch in op.get("branches", []):
+        for branch in [*op.get("branches", []), op.get("ops", [])]:
             yield from all_ops(branch)
 
 
@@ -100,7 +103,7 @@ class Checker:
         for position, event in enumerate(events):
             event = {**event, "position": position}
             if event["event"] == "stop":
-                self.stops[event["worker"]] = position
+                self.stops[event["worker"]] = event
             elif event["event"] == "ran":
                 self.ran[event["job"]].append(event)
             elif event["event"] == "rejected":
@@ -148,7 +151,11 @@ class Checker:
         stop = self.stops.get(attempt.start["worker"])
         if stop is None:
             return False
-        return attempt.exit is None or stop < attempt.events[-1]["position"]
+        return attempt.exit is None or stop["position"] < attempt.events[-1]["position"]
+
+    def has_outlasted_grace(self, attempt: Attempt) -> bool:
+        end = attempt.exit or attempt.events[-1]
+        return end["ms"] - self.stops[attempt.start["worker"]]["ms"] >= GRACE_MS_MIN
 
     def check_jobs(self, program):
         for job in program["jobs"]:
@@ -158,6 +165,8 @@ class Checker:
             for index, attempt in enumerate(attempts):
                 later = attempts[index + 1 :]
                 self.check_scope(job, attempt, later)
+                if later and self.is_deployed(attempt):
+                    self.check_grace(job, attempt)
                 self.check_isolation(attempt, is_retry=index > 0)
                 for begin in attempt.all("begin"):
                     self.check_effect(job, attempt, begin, later)
@@ -197,12 +206,10 @@ class Checker:
         ends, last = attempt.all("end"), attempt.events[-1]
         if attempt.find("hang") or (attempt.exit and ends and attempt.exit is not last):
             self.exercise(1)
-        # A deploy leaves a Node.js handler suspended at its next step, so it has no `exit`.
-        is_suspended = attempt.start.get("may_suspend") and self.is_deployed(attempt)
-        if not (attempt.exit or is_suspended) or len(ends) < len(attempt.all("begin")):
+        if not attempt.exit or len(ends) < len(attempt.all("begin")):
             fault = f"{attempt} was killed before it had ended"
         elif later and later[0].start["position"] < max(
-            each["position"] for each in [attempt.exit or last, *ends]
+            each["position"] for each in [attempt.exit, *ends]
         ):
             fault = f"{attempt} was still running when the next one started"
         else:
@@ -211,6 +218,17 @@ class Checker:
             self.excuse("attempts that outlasted kill_after")
         else:
             self.violate(1, fault)
+
+    def check_grace(self, job: dict, attempt: Attempt) -> None:
+        """Only its own failure or timeout ends an attempt within the grace period."""
+        if attempt.exit and attempt.exit.get("outcome") == "ok":
+            return
+        has_failed = any(each["outcome"] == "failed" for each in attempt.all("end"))
+        if has_failed or attempt.find("fail") or job["timeout_ms"]:
+            return
+        self.verdict.requeued += 1
+        if not self.has_outlasted_grace(attempt):
+            self.violate(3, f"{attempt} was interrupted within the grace period")
 
     def has_outlasted_kill_after(self, job, attempt):
         # Half of the default is left for the saves, whose end a failed handler does not see.
@@ -271,10 +289,11 @@ class Checker:
         has_failed_sibling = any(each["outcome"] == "failed" for each in attempt.all("end"))
         if is_aborted and has_failed_sibling and self.language == "rust":
             return "steps that try_join dropped"
-        # A step that has succeeded must be saved even then, but an item is the handler's own code.
-        if self.is_deployed(attempt) and (is_aborted or "/" in name):
-            if attempt.events[-1]["ms"] - begin["called_ms"] >= OUTLASTED_MS:
-                return "steps that outlasted the grace"
+        # A stopping worker waits for a step, but a cursor's item is the handler's own code.
+        cursor, _, item = name.partition("/")
+        if item and self.is_deployed(attempt) and self.has_outlasted_grace(attempt):
+            if not attempt.find("begin", f"{cursor}/{int(item) + 1}"):
+                return "items at the end of the grace"
         return None
 
     def check_late_jobs(self):
@@ -282,7 +301,7 @@ class Checker:
         late = defaultdict(list)
         for attempt in (each for attempts in self.attempts.values() for each in attempts):
             start, end = attempt.start, attempt.exit
-            stop = self.stops.get(start["worker"], start["position"])
+            stop = self.stops.get(start["worker"], start)["position"]
             if stop < start["position"] and end and end["ms"] - start["ms"] >= LATE_JOB_MS:
                 late[start["worker"]].append(attempt)
         for worker, attempts in late.items():

@@ -5,7 +5,8 @@ A program has a `number` and one of these kinds:
 `jobs`: jobs that are submitted together. Each has a `name`, an `id`, options, and a list of `ops`:
 
     step      sleeps for `ms` in a step, which fails in the first `fails` attempts. If it is
-              `impatient`, the program interrupts the save, and calls the step again.
+              `impatient`, the program interrupts the save, and calls the step again. It first runs
+              its own `ops`, if it has any.
     cursor    sleeps for `ms` and saves a cursor, `count` times
     parallel  runs `branches` concurrently, and fails as soon as one of them does
     detach    starts a `step`, and does not wait for its end
@@ -28,7 +29,7 @@ one that is submitted. Without `has_ids`, Node.js does not use the nodes' ids.
 import itertools
 import random
 
-GRACE_MS = 2000
+GRACE_MS = 1000
 LEASE_MS = 120_000
 KILL_AFTER_MS = 60_000
 
@@ -139,13 +140,14 @@ class Builder:
         return self.jobs(ops, kill_after_ms=SHORT_KILL_AFTER_MS)
 
     def deploy(self):
-        """Jobs that outlast the grace, in short steps, a cursor, branches, or one long step."""
-        count, ms = 12, GRACE_MS // 10
+        """Jobs that outlast the grace, in short, long or nested steps, a cursor, or branches."""
+        count, ms = 12, GRACE_MS // 5
         deploy = {"op": "deploy"}
         bodies = [
             [deploy, *(self.step(ms) for _ in range(count))],
             [deploy, self.cursor(count, ms)],
-            [self.parallel([self.step(GRACE_MS + 300)], [deploy])],
+            [self.parallel([self.step(2 * GRACE_MS)], [deploy])],
+            [{**self.step(), "ops": [deploy, *(self.step(ms) for _ in range(count))]}, self.step()],
             [self.parallel(*([self.step(ms + n) for _ in range(count)] for n in (0, 70)))],
             [self.parallel([self.cursor(count, ms + 70)], [self.cursor(count, ms)], [deploy])],
         ]

@@ -1,8 +1,10 @@
-// Interprets the programs of `generator.py` in Node.js. With the arguments SLOTS and GRACE_MS, it
-// is a worker. Without them, it submits the programs on stdin.
+// Interprets the programs of `generator.py` and `handlers.py`. With the arguments SLOTS and
+// GRACE_MS, it is a worker. Without them, it submits the programs on stdin.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { existsSync, openSync, writeSync } from 'node:fs';
+import {
+  existsSync, mkdirSync, openSync, readdirSync, rmSync, writeFileSync, writeSync,
+} from 'node:fs';
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -10,12 +12,15 @@ import { setTimeout as sleep } from 'node:timers/promises';
 const { App } = createRequire(import.meta.url)(process.env.PROGRAM_NODE_PACKAGE);
 
 const POLL_MS = 10;
+const GATE_POLL_MS = 50;
 const CLEANUP_MS = 50;
 
 const defaults = { queue: 'programs', lease: '2m' };
 const app = new App({ name: 'programs', defaults, requestTimeout: '50s' });
 const events = openSync('events.jsonl', 'a');
 const owner = new AsyncLocalStorage();
+const setting = new AsyncLocalStorage();
+setting.enterWith('imported');
 
 function record(event, job, fields) {
   const origin = { worker: process.env.PROGRAM_WORKER, pid: process.pid, ms: Date.now() };
@@ -28,31 +33,47 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
   const note = (event, fields) =>
     record(event, jobName, { attempt: job.attempt, fence: String(job.fence), ...fields });
   const isDeployed = () => existsSync(`${jobName.split('.')[0]}.deployed`);
+  const [rows, directories, result] = [[], new Set(), []];
 
-  async function effect(name, calledMs, ms, fails = 0) {
-    note('begin', { name, called_ms: calledMs });
+  async function effect(name, ms, fails = 0, inner = []) {
+    note('begin', { name });
+    try {
+      await run(inner);
+    } catch (error) {
+      note('end', { name, outcome: 'aborted' });
+      throw error;
+    }
     await sleep(ms);
     note('end', { name, outcome: job.attempt <= fails ? 'failed' : 'ok' });
     if (job.attempt <= fails) throw new Error('planned');
+    rows.push(name);
+    for (const path of directories) writeFileSync(`${path}/${name.replace('/', '-')}`, '');
     return `${jobName}/${name}/${job.fence}`;
+  }
+
+  async function opensBefore(gate, isStopped) {
+    if (job.attempt > 1) return true;
+    note('gate');
+    while (!existsSync(`${jobName}.${gate}`)) {
+      if (isStopped()) return false;
+      await sleep(GATE_POLL_MS);
+    }
+    return true;
   }
 
   const actions = {
     // A save cannot be interrupted, so `impatient` has no effect.
-    async step({ name, ms, fails }, begun) {
-      const calledMs = Date.now();
+    async step({ name, ms, fails, ops }, begun) {
       const value = await job.step(name, () => {
         begun?.();
-        return effect(name, calledMs, ms, fails);
+        return effect(name, ms, fails, ops);
       });
       note('saved', { name, value });
     },
     async cursor({ name, count, ms }) {
-      let calledMs = Date.now();
       const cursor = await job.cursor(name, 0);
       while (cursor.value < count) {
-        await effect(`${name}/${cursor.value}`, calledMs, ms);
-        calledMs = Date.now();
+        await effect(`${name}/${cursor.value}`, ms);
         await cursor.save(cursor.value + 1);
       }
     },
@@ -60,7 +81,9 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
     detach: ({ step }) =>
       new Promise((resolve, reject) => actions.step(step, resolve).then(resolve, reject)),
     fail({ fails }) {
-      if (job.attempt <= fails) throw new Error('planned');
+      if (job.attempt > fails) return;
+      note('fail');
+      throw new Error('planned');
     },
     async hang({ cancel }) {
       if (!cancel && job.attempt > 1) return;
@@ -82,17 +105,73 @@ const interpret = app.task('interpret', async ({ name: jobName, ops }, job) => {
       owner.enterWith(jobName);
       note('context');
     },
+    async lock({ name, ops }) {
+      const path = `held/${jobName}.lock-${name}`;
+      writeFileSync(path, '', { flag: 'wx' });
+      try {
+        await run(ops);
+      } finally {
+        // Real cleanup takes more than one turn of the event loop.
+        await sleep(POLL_MS);
+        rmSync(path);
+        note('unlock', { name });
+      }
+    },
+    async transaction({ name, ops }) {
+      const first = rows.length;
+      try {
+        await run(ops);
+      } catch (error) {
+        note('rollback', { name });
+        throw error;
+      }
+      note('commit', { name, outcome: rows.slice(first).sort().join() });
+    },
+    async directory({ name, ops }) {
+      const path = `held/${jobName}.${job.fence}.directory-${name}`;
+      mkdirSync(path);
+      directories.add(path);
+      try {
+        await run(ops);
+        result.push(readdirSync(path).sort().join());
+      } finally {
+        directories.delete(path);
+        rmSync(path, { recursive: true });
+      }
+    },
+    async undo({ name, ops }) {
+      try {
+        await run(ops);
+      } catch (error) {
+        note('undo', { name, outcome: `${error.name} ${error.why ?? ''}` });
+        throw error;
+      }
+    },
+    setting: () => result.push(setting.getStore() ?? 'unset'),
+    async gate({ name }) {
+      if (await opensBefore(name, () => job.signal.aborted)) return;
+      await job.step('aborted', () => note('step after the abort'));
+    },
+    async scan({ name }) {
+      let isStopped = job.signal.aborted;
+      job.signal.addEventListener('abort', () => (isStopped = true));
+      const work = async () => ((await opensBefore(name, () => isStopped)) ? 'whole' : 'partial');
+      result.push(await job.step('scan', work));
+    },
   };
 
   async function run(ops) {
     for (const op of ops) await actions[op.op](op);
   }
 
-  note('start', { inherited: owner.getStore(), may_suspend: true });
+  note('start', { inherited: owner.getStore() });
+  let outcome;
   try {
     await run(ops);
+    outcome = 'ok';
+    return result;
   } finally {
-    note('exit');
+    note('exit', { outcome });
   }
 });
 

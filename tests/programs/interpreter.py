@@ -1,23 +1,28 @@
-"""Interprets the programs of `generator.py` in Python. As a script, it submits those on stdin."""
+"""Interprets the programs of `generator.py` and `handlers.py`. As a script, it submits stdin."""
 
 import asyncio
 import contextlib
 import contextvars
+import decimal
 import gc
 import json
 import os
+import shutil
 import signal
 import sys
 import threading
 import time
 import weakref
+from collections.abc import Iterator
 from concurrent import futures
+from pathlib import Path
 from typing import Any
 
 import raftq
 
 KIND = os.environ["PROGRAM_TASK_KIND"]
-POLL_S, CLEANUP_S = 0.01, 0.05
+POLL_S, GATE_POLL_S, CLEANUP_S = 0.01, 0.05, 0.05
+GUARDS = ("lock", "transaction", "directory", "undo")
 
 # How often a retry looks for the local variable of the attempt before it to disappear.
 FREE_POLLS = 200
@@ -26,6 +31,10 @@ app = raftq.App(name="programs", queue="programs", timeout=50)
 events = os.open("events.jsonl", os.O_WRONLY | os.O_APPEND)
 owner = contextvars.ContextVar("owner", default=None)
 local_variables = weakref.WeakValueDictionary()
+
+setting = contextvars.ContextVar("setting", default="unset")
+setting.set("imported")
+decimal.getcontext().rounding = decimal.ROUND_HALF_UP
 
 # Otherwise the collector hides a reference cycle that keeps a failed attempt's memory.
 gc.disable()
@@ -57,20 +66,23 @@ class Attempt:
 
     def __init__(self, name):
         self.name, self.job = name, raftq.current()
+        self.rows, self.directories, self.result = [], [], []
 
     def record(self, event, **fields):
         record(event, self.name, attempt=self.job.attempt, fence=self.job.fence, **fields)
 
     def __enter__(self):
-        self.record("start", inherited=owner.get())
+        # A copy of a context shares this object with the original.
+        changed = None if decimal.getcontext().capitals else "? (in decimal)"
+        self.record("start", inherited=owner.get() or changed)
         return self
 
     def __exit__(self, *error):
-        self.record("exit")
+        self.record("exit", outcome=None if error[0] else "ok")
 
     @contextlib.contextmanager
-    def effect(self, name, called_ms, fails=0):
-        self.record("begin", name=name, called_ms=called_ms)
+    def effect(self, name, fails=0):
+        self.record("begin", name=name)
         outcome = "aborted"
         try:
             yield f"{self.name}/{name}/{self.job.fence}"
@@ -79,14 +91,76 @@ class Attempt:
             self.record("end", name=name, outcome=outcome)
         if outcome == "failed":
             raise Planned
+        self.rows.append(name)
+        for directory in self.directories:
+            (directory / name.replace("/", "-")).touch()
+
+    @contextlib.contextmanager
+    def lock(self, name: str) -> Iterator[None]:
+        path = Path(f"held/{self.name}.lock-{name}")
+        path.touch(exist_ok=False)
+        try:
+            yield
+        finally:
+            path.unlink()
+            self.record("unlock", name=name)
+
+    @contextlib.contextmanager
+    def transaction(self, name: str) -> Iterator[None]:
+        first = len(self.rows)
+        try:
+            yield
+        except BaseException:
+            self.record("rollback", name=name)
+            raise
+        self.record("commit", name=name, outcome=",".join(sorted(self.rows[first:])))
+
+    @contextlib.contextmanager
+    def directory(self, name: str) -> Iterator[None]:
+        path = Path(f"held/{self.name}.{self.job.fence}.directory-{name}")
+        path.mkdir()
+        self.directories.append(path)
+        try:
+            yield
+            self.result.append(",".join(sorted(os.listdir(path))))
+        finally:
+            self.directories.remove(path)
+            shutil.rmtree(path)
+
+    @contextlib.contextmanager
+    def undo(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            self.record("undo", name=name, outcome=type(error).__name__)
+            raise
+
+    def closed(self, gate: dict[str, Any]) -> Iterator[float]:
+        """Yields a time to sleep for, until the gate is open."""
+        if self.job.attempt == 1:
+            self.record("gate")
+            while not os.path.exists(f"{self.name}.{gate['name']}"):
+                yield GATE_POLL_S
+
+    def scan_until(self, op: dict[str, Any], stop: threading.Event) -> str:
+        return "partial" if any(map(stop.wait, self.closed(op))) else "whole"
 
     def pauses(self, op):
         """Runs an op that needs no step, and yields each time that it must sleep for."""
         if op["op"] == "context":
             owner.set(self.name)
+            decimal.getcontext().capitals = 0
             self.record("context")
+        elif op["op"] == "setting":
+            self.result.append(f"{setting.get()} {round(decimal.Decimal('2.665'), 2)}")
+        elif op["op"] == "gate":
+            for seconds in self.closed(op):
+                if isinstance(self, Blocking) and self.job.cancelled():
+                    self.job.step("aborted", self.record, "step after the abort")
+                yield seconds
         elif op["op"] == "fail":
-            yield from self.check_freed()
+            if op.get("checks_memory", True):
+                yield from self.check_freed()
             if self.job.attempt <= op["fails"]:
                 self.fail()
         elif op["op"] == "hang":
@@ -103,6 +177,7 @@ class Attempt:
             yield op.get("ms", 0) / 1000
 
     def fail(self):
+        self.record("fail")
         variable = local_variables[self.name] = LocalVariable()
         raise Planned(id(variable))
 
@@ -128,12 +203,11 @@ def in_thread(function, *args):
 
 class Blocking(Attempt):
     def step(self, op, begun=None):
-        called_ms = now_ms()
-
         def work(has_alarm: bool) -> str:
-            with self.effect(op["name"], called_ms, op["fails"]) as value:
+            with self.effect(op["name"], op["fails"]) as value:
                 if begun:
                     begun.set()
+                self.run(op.get("ops", []))
                 time.sleep(op["ms"] / 1000)
             if has_alarm:
                 signal.signal(signal.SIGALRM, raise_impatient)
@@ -156,11 +230,10 @@ class Blocking(Attempt):
             if op["op"] == "step":
                 self.step(op)
             elif op["op"] == "cursor":
-                called_ms, cursor = now_ms(), self.job.cursor(op["name"], 0)
+                cursor = self.job.cursor(op["name"], 0)
                 while cursor.value < op["count"]:
-                    with self.effect(f"{op['name']}/{cursor.value}", called_ms):
+                    with self.effect(f"{op['name']}/{cursor.value}"):
                         time.sleep(op["ms"] / 1000)
-                    called_ms = now_ms()
                     cursor.save(cursor.value + 1)
             elif op["op"] == "parallel":
                 branches = [in_thread(self.run, branch) for branch in op["branches"]]
@@ -168,9 +241,28 @@ class Blocking(Attempt):
                     branch.result()
             elif op["op"] == "detach":
                 self.detach(op["step"])
+            elif op["op"] == "scan":
+                self.result.append(self.scan(op))
+            elif op["op"] in GUARDS:
+                with getattr(self, op["op"])(op["name"]):
+                    self.run(op["ops"])
             else:
                 for seconds in self.pauses(op):
                     time.sleep(seconds)
+
+    def scan(self, op: dict[str, Any]) -> str:
+        stop = threading.Event()
+
+        def watch() -> None:
+            while not stop.wait(GATE_POLL_S):
+                if self.job.cancelled():
+                    stop.set()
+
+        in_thread(watch)
+        try:
+            return self.job.step("scan", self.scan_until, op, stop)
+        finally:
+            stop.set()
 
     def detach(self, op):
         begun = threading.Event()
@@ -184,14 +276,15 @@ class Blocking(Attempt):
 class Async(Attempt):
     # The event loop does not keep a task alive.
     detached = set()
+    # The default pool is too small for all the scans that wait together.
+    threads = futures.ThreadPoolExecutor(256)
 
     async def step(self, op, begun=None):
-        called_ms = now_ms()
-
         async def work(is_impatient: bool) -> str:
-            with self.effect(op["name"], called_ms, op["fails"]) as value:
+            with self.effect(op["name"], op["fails"]) as value:
                 if begun:
                     begun.set()
+                await self.run(op.get("ops", []))
                 await asyncio.sleep(op["ms"] / 1000)
             if is_impatient:
                 asyncio.get_running_loop().call_soon(first.cancel)
@@ -211,19 +304,31 @@ class Async(Attempt):
             if op["op"] == "step":
                 await self.step(op)
             elif op["op"] == "cursor":
-                called_ms, cursor = now_ms(), await self.job.acursor(op["name"], 0)
+                cursor = await self.job.acursor(op["name"], 0)
                 while cursor.value < op["count"]:
-                    with self.effect(f"{op['name']}/{cursor.value}", called_ms):
+                    with self.effect(f"{op['name']}/{cursor.value}"):
                         await asyncio.sleep(op["ms"] / 1000)
-                    called_ms = now_ms()
                     await cursor.asave(cursor.value + 1)
             elif op["op"] == "parallel":
                 await asyncio.gather(*map(self.run, op["branches"]))
             elif op["op"] == "detach":
                 await self.detach(op["step"])
+            elif op["op"] == "scan":
+                self.result.append(await self.scan(op))
+            elif op["op"] in GUARDS:
+                with getattr(self, op["op"])(op["name"]):
+                    await self.run(op["ops"])
             else:
                 for seconds in self.pauses(op):
                     await asyncio.sleep(seconds)
+
+    async def scan(self, op: dict[str, Any]) -> str:
+        asyncio.get_running_loop().set_default_executor(self.threads)
+        stop = threading.Event()
+        try:
+            return await self.job.astep("scan", asyncio.to_thread, self.scan_until, op, stop)
+        finally:
+            stop.set()
 
     async def detach(self, op):
         begun = asyncio.Event()
@@ -238,16 +343,23 @@ class Async(Attempt):
 if KIND == "async":
 
     @app.task
-    async def interpret(name: str, ops: list[Any]) -> None:
+    async def interpret(name: str, ops: list[Any]) -> list[str]:
         with Async(name) as attempt:
             await attempt.run(ops)
+        return attempt.result
 
 else:
 
     @app.task(process=KIND == "process")
-    def interpret(name: str, ops: list[Any]) -> None:
-        with Blocking(name) as attempt:
-            attempt.run(ops)
+    def interpret(name: str, ops: list[Any]) -> list[str]:
+        return interpret_in_thread(name, ops)
+
+
+@app.task
+def interpret_in_thread(name: str, ops: list[Any]) -> list[str]:
+    with Blocking(name) as attempt:
+        attempt.run(ops)
+    return attempt.result
 
 
 @app.task(queue="groups")

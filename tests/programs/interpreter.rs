@@ -1,12 +1,15 @@
-//! Interprets the programs of `generator.py` in Rust. With the arguments `SLOTS` and `GRACE_MS`, it
-//! is a worker. Without them, it submits the programs on stdin.
+//! Interprets the programs of `generator.py` and `handlers.py`. With the arguments `SLOTS` and
+//! `GRACE_MS`, it is a worker. Without them, it submits the programs on stdin.
+//!
+//! It must also compile with the library of 0.3.0: see `build-released.sh`.
 
 use std::error::Error;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 use std::pin::pin;
-use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, process};
 
@@ -20,20 +23,24 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 const POLL_MS: u64 = 10;
+const GATE_POLL_MS: u64 = 50;
 const CLEANUP_MS: u64 = 50;
 const LEASE: Duration = Duration::from_secs(120);
 
 /// Maximum number of a job's prerequisites.
 const AFTER_MAX: usize = 64;
 
-const INTERPRET: Task<(String, Vec<Op>), ()> = Task::new("interpret").queue("programs");
+const INTERPRET: Task<(String, Vec<Op>), Vec<String>> = Task::new("interpret").queue("programs");
 const GROUPED: Task<(String, String), ()> = Task::new("grouped").queue("groups");
 const KEYED: Task<(String, String), ()> = Task::new("keyed").queue("keys");
 const NODE: Task<Vec<String>, String> = Task::new("node").queue("programs");
 
+/// Each running handler holds a clone.
+static HANDLERS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+
 type Fallible<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 enum Op {
     Step(Step),
@@ -45,6 +52,13 @@ enum Op {
     Deploy,
     Block { ms: u64 },
     Context,
+    Lock { name: String, ops: Vec<Self> },
+    Transaction { name: String, ops: Vec<Self> },
+    Directory { name: String, ops: Vec<Self> },
+    Undo { name: String, ops: Vec<Self> },
+    Setting,
+    Gate { name: String },
+    Scan { name: String },
 }
 
 #[derive(Clone, Deserialize)]
@@ -53,6 +67,8 @@ struct Step {
     ms: u64,
     fails: u32,
     impatient: bool,
+    #[serde(default)]
+    ops: Vec<Op>,
 }
 
 #[derive(Deserialize)]
@@ -90,6 +106,10 @@ struct Node {
     inputs: Vec<usize>,
 }
 
+fn is_async() -> bool {
+    env::var("PROGRAM_TASK_KIND").is_ok_and(|kind| kind == "async")
+}
+
 fn now_ms() -> u128 {
     UNIX_EPOCH.elapsed().expect("the clock is after 1970").as_millis()
 }
@@ -118,6 +138,28 @@ fn record(event: &str, job: &str, fields: Value) {
 struct Attempt {
     name: String,
     job: Context,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    rows: Vec<String>,
+    directories: Vec<String>,
+    result: Vec<String>,
+}
+
+struct OnDrop<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
+
+fn sorted_list(names: impl IntoIterator<Item = String>) -> String {
+    let mut names = Vec::from_iter(names);
+    names.sort();
+    names.join(",")
 }
 
 /// Records an event when it is dropped, because an aborted future runs no further code.
@@ -139,31 +181,35 @@ impl Attempt {
         record(event, &self.name, merged(own, fields));
     }
 
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("a handler has panicked")
+    }
+
     fn fail_until(&self, fails: u32) -> Result<(), Failure> {
         if self.job.attempt() <= fails { Err(Failure::new("planned")) } else { Ok(()) }
     }
 
-    async fn effect(
-        &self,
-        name: &str,
-        called_ms: u128,
-        ms: u64,
-        fails: u32,
-    ) -> Result<String, Failure> {
-        self.record("begin", json!({ "name": name, "called_ms": called_ms }));
+    async fn effect(&self, name: &str, ms: u64, fails: u32, ops: &[Op]) -> Result<String, Failure> {
+        self.record("begin", json!({ "name": name }));
         let fields = |outcome| json!({ "name": name, "outcome": outcome });
         let mut ending = Ending { attempt: self, event: "end", fields: fields("aborted") };
+        self.run(ops).await?;
         sleep(ms).await;
         let result = self.fail_until(fails);
         ending.fields = fields(if result.is_ok() { "ok" } else { "failed" });
         drop(ending);
-        result.map(|()| format!("{}/{name}/{}", self.name, self.job.fence()))
+        result?;
+        self.state().rows.push(name.into());
+        for path in &self.state().directories {
+            File::create(format!("{path}/{}", name.replace('/', "-")))?;
+        }
+        Ok(format!("{}/{name}/{}", self.name, self.job.fence()))
     }
 
     /// Drops `begun` when the step's function starts, or when the step returns without it.
     async fn step(&self, step: &Step, begun: Option<oneshot::Sender<()>>) -> Result<(), Failure> {
-        let (name, called_ms) = (step.name.as_str(), now_ms());
-        let work = || self.effect(name, called_ms, step.ms, step.fails);
+        let name = step.name.as_str();
+        let work = || self.effect(name, step.ms, step.fails, &step.ops);
         let (finish, finished) = oneshot::channel::<()>();
         let first = self.job.step(name, || {
             drop(begun);
@@ -200,15 +246,87 @@ impl Attempt {
         }
     }
 
+    async fn lock(&self, name: &str, ops: &[Op]) -> Result<(), Failure> {
+        let path = format!("held/{}.lock-{name}", self.name);
+        File::create_new(&path)?;
+        let _lock = OnDrop(|| {
+            fs::remove_file(&path).expect("cannot remove the lock");
+            self.record("unlock", json!({ "name": name }));
+        });
+        self.run(ops).await
+    }
+
+    async fn transaction(&self, name: &str, ops: &[Op]) -> Result<(), Failure> {
+        let first = self.state().rows.len();
+        let mut ending =
+            Ending { attempt: self, event: "rollback", fields: json!({ "name": name }) };
+        self.run(ops).await?;
+        let rows = sorted_list(self.state().rows.iter().skip(first).cloned());
+        (ending.event, ending.fields) = ("commit", json!({ "name": name, "outcome": rows }));
+        drop(ending);
+        Ok(())
+    }
+
+    async fn directory(&self, name: &str, ops: &[Op]) -> Result<(), Failure> {
+        let path = format!("held/{}.{}.directory-{name}", self.name, self.job.fence());
+        fs::create_dir(&path)?;
+        self.state().directories.push(path.clone());
+        let _directory = OnDrop(|| {
+            self.state().directories.retain(|each| *each != path);
+            fs::remove_dir_all(&path).expect("cannot remove the directory");
+        });
+        self.run(ops).await?;
+        let files = fs::read_dir(&path)?.flatten().map(|it| it.file_name().display().to_string());
+        self.state().result.push(sorted_list(files));
+        Ok(())
+    }
+
+    /// An async handler ignores `is_stopped`, which would race with the drop of its future.
+    async fn opens_before(&self, gate: &str, is_stopped: impl Fn() -> bool) -> bool {
+        if self.job.attempt() > 1 {
+            return true;
+        }
+        self.record("gate", Value::Null);
+        while !Path::new(&self.name).with_extension(gate).exists() {
+            if !is_async() && is_stopped() {
+                return false;
+            }
+            sleep(GATE_POLL_MS).await;
+        }
+        true
+    }
+
+    async fn gate(&self, name: &str) -> Result<(), Failure> {
+        if !self.opens_before(name, || self.job.is_abandoned()).await {
+            self.job.step("aborted", || self.effect("aborted", 0, 0, &[])).await?;
+        }
+        Ok(())
+    }
+
+    async fn scan(&self, name: &str) -> Result<(), Failure> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let (job, flag) = (self.job.clone(), Arc::clone(&stop));
+        let watcher = tokio::spawn(async move {
+            job.cancelled().await;
+            flag.store(true, Ordering::SeqCst);
+        });
+        let _watcher = OnDrop(|| watcher.abort());
+        let work = || async {
+            let is_whole = self.opens_before(name, || stop.load(Ordering::SeqCst)).await;
+            Ok::<_, Failure>(String::from(if is_whole { "whole" } else { "partial" }))
+        };
+        let value = self.job.step("scan", work).await?;
+        self.state().result.push(value);
+        Ok(())
+    }
+
     async fn apply(&self, op: &Op) -> Result<(), Failure> {
         match op {
             Op::Step(step) => self.step(step, None).await?,
             Op::Cursor { name, count, ms } => {
-                let mut called_ms = now_ms();
                 let mut cursor = self.job.cursor(name, 0_u32).await?;
                 while cursor.value() < count {
-                    self.effect(&format!("{name}/{}", cursor.value()), called_ms, *ms, 0).await?;
-                    called_ms = now_ms();
+                    self.effect(&format!("{name}/{}", cursor.value()), *ms, 0, &[]).await?;
                     cursor.save(cursor.value() + 1).await?;
                 }
             }
@@ -217,7 +335,9 @@ impl Attempt {
                 try_join_all(branches).await?;
             }
             Op::Detach { step } => self.detach(step).await?,
-            Op::Fail { fails } => self.fail_until(*fails)?,
+            Op::Fail { fails } => {
+                self.fail_until(*fails).inspect_err(|_| self.record("fail", Value::Null))?
+            }
             Op::Hang { cancel } if *cancel || self.job.attempt() == 1 => {
                 self.record("hang", json!({ "cancel": cancel }));
                 self.job.cancelled().await;
@@ -229,8 +349,17 @@ impl Attempt {
                 self.deploy().await;
                 sleep(*ms).await;
             }
+            Op::Lock { name, ops } => self.lock(name, ops).await?,
+            Op::Transaction { name, ops } => self.transaction(name, ops).await?,
+            Op::Directory { name, ops } => self.directory(name, ops).await?,
+            Op::Undo { name, ops } => {
+                let result = self.run(ops).await;
+                result.inspect_err(|_| self.record("undo", json!({ "name": name })))?;
+            }
+            Op::Gate { name } => self.gate(name).await?,
+            Op::Scan { name } => self.scan(name).await?,
             // Rust has no context variable that outlives its scope.
-            Op::Hang { .. } | Op::Context => {}
+            Op::Hang { .. } | Op::Context | Op::Setting => {}
         }
         Ok(())
     }
@@ -245,11 +374,15 @@ impl Attempt {
     }
 }
 
-async fn interpret(job: Context, (name, ops): (String, Vec<Op>)) -> Result<(), Failure> {
-    let attempt = Attempt { name, job };
+async fn interpret(job: Context, (name, ops): (String, Vec<Op>)) -> Result<Vec<String>, Failure> {
+    let _running = Arc::clone(&HANDLERS);
+    let attempt = Attempt { name, job, state: Arc::default() };
     attempt.record("start", Value::Null);
-    let _exit = Ending { attempt: &attempt, event: "exit", fields: Value::Null };
-    attempt.run(&ops).await
+    let mut exit = Ending { attempt: &attempt, event: "exit", fields: Value::Null };
+    attempt.run(&ops).await?;
+    exit.fields = json!({ "outcome": "ok" });
+    drop(exit);
+    Ok(attempt.state().result.clone())
 }
 
 async fn called(_: Context, (name, _): (String, String)) -> Result<(), Failure> {
@@ -269,13 +402,17 @@ async fn work(client: &Client, slots: u32, grace: Duration) -> Fallible<()> {
     let worker = Worker::new(client).slots(slots).grace(grace);
     let worker = worker.register(GROUPED, called).register(KEYED, called).register(NODE, node);
     let runtime = Handle::current();
-    let worker = match env::var("PROGRAM_TASK_KIND")?.as_str() {
-        "async" => worker.register(INTERPRET, interpret),
-        _ => worker.register_blocking(INTERPRET, move |job, argument| {
+    let worker = match is_async() {
+        true => worker.register(INTERPRET, interpret),
+        false => worker.register_blocking(INTERPRET, move |job, argument| {
             runtime.block_on(interpret(job, argument))
         }),
     };
     worker.run(async { terminate.recv().await.unwrap_or_default() }).await?;
+    // 0.3.0 waits only 0.5 s for a blocking handler, which is too short on a loaded host.
+    while env::var("PROGRAM_LINGERS").is_ok() && Arc::strong_count(&HANDLERS) > 1 {
+        sleep(POLL_MS).await;
+    }
     Ok(())
 }
 

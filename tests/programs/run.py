@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 from collections import Counter, deque
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
@@ -48,7 +49,8 @@ class Runtime(NamedTuple):
     name: str
     language: str
     submitter: list
-    worker: list
+    # Returns a worker's command line, given its slots and its grace period in milliseconds.
+    worker: Callable[[int, int], list]
     env: dict
 
 
@@ -60,61 +62,70 @@ def existing(path):
 
 def runtime(name, options):
     language, _, kind = name.partition("-")
-    slots, grace_ms = SLOTS[name], generator.GRACE_MS
     env = {"PROGRAM_TASK_KIND": kind}
     if language == "python":
         env["PYTHONPATH"] = f"{existing((options.packages or CLIENTS) / 'python')}:{HERE}"
-        flags = ["--slots", slots, "--grace", f"{grace_ms}ms", "--log-level", "error"]
-        worker = [sys.executable, "-m", "raftq", "worker", "interpreter:app", *flags]
+
+        def worker(slots: int, grace_ms: int) -> list:
+            flags = ["--slots", slots, "--grace", f"{grace_ms}ms", "--log-level", "error"]
+            return [sys.executable, "-m", "raftq", "worker", "interpreter:app", *flags]
+
         return Runtime(name, language, [sys.executable, HERE / "interpreter.py"], worker, env)
     if language == "node":
         package = options.packages / "node_modules/raftq" if options.packages else CLIENTS / "node"
         env["PROGRAM_NODE_PACKAGE"] = existing(options.node_package or package)
         command = ["node", HERE / "interpreter.mjs"]
     else:
-        default = options.raftq.parent / "examples/program_interpreter"
+        default = options.raftq.parent / "../debug/examples/program_interpreter"
         command = [existing(options.rust_interpreter or default)]
-    return Runtime(name, language, command, [*command, slots, grace_ms], env)
+    return Runtime(name, language, command, lambda *limits: [*command, *limits], env)
 
 
-class Run(Cluster):
-    """Feeds programs to one runtime's submitter, and deploys and cancels when they ask for it."""
+class Recorder(Cluster):
+    """A cluster with the file to which one runtime's interpreters append their events."""
 
     has_process_groups = True
 
-    def __init__(self, binary, nodes, runtime, programs):
-        super().__init__(binary, nodes, flags=["--slots", "0"])
-        self.runtime, self.programs = runtime, programs
+    def __init__(self, binary, nodes, runtime):
+        super().__init__(binary, nodes, flags=["--slots", "0", "--segment", "1MiB"])
+        self.runtime, self.events, self.unread = runtime, [], b""
         self.env |= runtime.env | {"RUST_LOG": "warn"}
-        if runtime.name == "python-process":
-            # Otherwise each of many processes may compile the package again.
-            self.env |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(self.folder)}
-        self.jobs = {job["name"]: job for each in programs for job in each.get("jobs", [])}
-        self.events, self.workers, self.current, self.submitted = [], [], None, 0
+        # Otherwise each of many processes may compile the package again.
+        self.env["PYTHONDONTWRITEBYTECODE"] = ""
+        self.env.setdefault("PYTHONPYCACHEPREFIX", str(self.folder))
         path = self.folder / "events.jsonl"
         self.writer = self.enter_context(path.open("ab", buffering=0))
         self.reader = self.enter_context(path.open("rb"))
-        self.unread, self.heard = b"", time.monotonic()
 
     def api(self, method, path, body=None):
         return until(f"{method} {path}", lambda: request(self.addr(1), method, path, body))
-
-    def start_worker(self):
-        self.current = f"worker-{len(self.workers) + 1}"
-        self.workers.append(
-            self.start(self.current, *self.runtime.worker, PROGRAM_WORKER=self.current)
-        )
-
-    def stop_worker(self):
-        # Not the whole group, as with systemd's KillMode=mixed.
-        os.kill(self.workers[-1].pid, signal.SIGTERM)
-        self.writer.write(json.dumps({"event": "stop", "worker": self.current}).encode() + b"\n")
 
     def read_events(self):
         *lines, self.unread = (self.unread + self.reader.read()).split(b"\n")
         events = [json.loads(line) for line in lines]
         self.events += events
         return events
+
+
+class Run(Recorder):
+    """Feeds programs to one runtime's submitter, and deploys and cancels when they ask for it."""
+
+    def __init__(self, binary, nodes, runtime, programs):
+        super().__init__(binary, nodes, runtime)
+        self.programs, self.heard = programs, time.monotonic()
+        self.jobs = {job["name"]: job for each in programs for job in each.get("jobs", [])}
+        self.workers, self.current, self.submitted = [], None, 0
+
+    def start_worker(self):
+        self.current = f"worker-{len(self.workers) + 1}"
+        command = self.runtime.worker(SLOTS[self.runtime.name], generator.GRACE_MS)
+        self.workers.append(self.start(self.current, *command, PROGRAM_WORKER=self.current))
+
+    def stop_worker(self):
+        event = {"event": "stop", "worker": self.current, "ms": time.time_ns() // 1_000_000}
+        # Not the whole group, as with systemd's KillMode=mixed.
+        os.kill(self.workers[-1].pid, signal.SIGTERM)
+        self.writer.write(json.dumps(event).encode() + b"\n")
 
     def serve(self):
         """Does what the programs have asked for. Returns the unfinished jobs of each queue."""
@@ -226,8 +237,8 @@ def try_runtime(runtime, count, options):
     deploys, faults = len(run.workers) - 1, list(describe_violations(run, verdict, options))
     if options.deploy_trial:
         facts = f"{len(programs)} jobs of {generator.TRIAL_STEPS} steps, {deploys} deploys, "
-        facts += f"{len(verdict.exercised[3])} jobs met one, {verdict.repeated} steps repeated"
-        neglected = [3] if len(verdict.exercised[3]) < generator.TRIAL_DEPLOYS else []
+        facts += f"{verdict.requeued} attempts requeued, {verdict.repeated} steps repeated"
+        neglected = [3] if verdict.requeued < generator.TRIAL_DEPLOYS else []
     else:
         counts = "/".join(str(len(each)) for each in verdict.exercised.values())
         facts = f"{len(programs)} programs, {deploys} deploys, rules exercised by {counts}"
@@ -253,7 +264,7 @@ def main():
     add("--jobs", type=int, default=3, help="concurrent runtimes (default 3)")
     add("--packages", type=Path, help="has python/ and node_modules/raftq/; default: clients/")
     add("--node-package", type=Path, help="overrides --packages")
-    add("--rust-interpreter", type=Path, help="default: in examples/, beside the server")
+    add("--rust-interpreter", type=Path, help="default: in ../debug/examples, from the server")
     add("--verbose", action="store_true", help="print every violation, with its program's events")
     options = parser.parse_args()
     isolate()

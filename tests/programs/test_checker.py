@@ -3,10 +3,10 @@
 import unittest
 
 import generator
-from checker import LATE_JOB_MS, LATE_JOBS_MAX, OUTLASTED_MS, check
+from checker import GRACE_MS_MIN, LATE_JOB_MS, LATE_JOBS_MAX, check
 
 STEP = {"op": "step", "name": "a"}
-STOP = {"event": "stop", "worker": "worker-1"}
+STOP = {"event": "stop", "worker": "worker-1", "ms": 0}
 
 
 def event(kind, attempt, job="0.0", **fields):
@@ -15,7 +15,7 @@ def event(kind, attempt, job="0.0", **fields):
 
 
 def begin(attempt):
-    return event("begin", attempt, name="a", called_ms=0)
+    return event("begin", attempt, name="a")
 
 
 def end(attempt, outcome="ok", **fields):
@@ -99,12 +99,28 @@ class Deploys(Case):
         first = [event("start", 1), begin(1), STOP, end(1, outcome, ms=ms), event("exit", 1, ms=ms)]
         return judge(first + whole(2))
 
-    def test_only_a_long_step_may_be_aborted(self):
-        self.expect(self.interrupted("aborted", OUTLASTED_MS - 1), 3)
-        self.expect(self.interrupted("aborted", OUTLASTED_MS), excused=1)
+    def test_running_step_has_half_of_kill_after(self):
+        for outcome in ("aborted", "ok"):
+            self.expect(self.interrupted(outcome, generator.KILL_AFTER_MS // 2), 3)
+            self.expect(self.interrupted(outcome, generator.KILL_AFTER_MS // 2 + 1), excused=1)
 
-    def test_long_step_that_succeeds_is_saved(self):
-        self.expect(self.interrupted("ok", 2 * generator.GRACE_MS), 3)
+    def test_attempt_has_the_whole_grace_unless_it_fails(self):
+        first = [event("start", 1), STOP]
+        self.expect(judge([*first, event("exit", 1, ms=GRACE_MS_MIN), *whole(2)]))
+        self.expect(judge([*first, event("exit", 1, ms=GRACE_MS_MIN - 1), *whole(2)]), 3)
+        self.expect(judge([*first, event("fail", 1), event("exit", 1), *whole(2)]))
+
+    def test_requeued_handler_cleans_up(self):
+        self.expect(judge([event("start", 1), STOP, event("deploy", 1, ms=9000), *whole(2)]), 1)
+
+    def test_cursor_repeats_only_its_last_item(self):
+        def attempt(number, *items):
+            pairs = [(kind, f"c/{item}") for item in items for kind in ("begin", "end")]
+            work = [event(kind, number, name=name, outcome="ok") for kind, name in pairs]
+            return [event("start", number), *work, event("exit", number, ms=GRACE_MS_MIN)]
+
+        self.expect(judge([STOP, *attempt(1, 0, 1), *attempt(2, 1)], ops=[]), excused=1)
+        self.expect(judge([STOP, *attempt(1, 0, 1), *attempt(2, 0, 1)], ops=[]), 3, excused=1)
 
     def test_stopping_worker_starts_no_job(self):
         def late_jobs(count):

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Builds interpreter.rs with the client library of 0.3.0, from Git, and prints the program's path.
+set -euo pipefail
+folder=$(realpath -m "${1:?usage: $0 DIRECTORY}")
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+mkdir -p "$folder/raftq" "$folder/src"
+git archive 4c6ec0e | tar -x -C "$folder/raftq"
+cp tests/programs/interpreter.rs "$folder/src/main.rs"
+cp "$folder/raftq/Cargo.lock" "$folder"
+cat >"$folder/Cargo.toml" <<'EOF'
+[package]
+name = "released_interpreter"
+edition = "2024"
+
+[workspace]
+exclude = ["raftq"]
+
+[dependencies]
+env_logger = { version = "0.11", default-features = false }
+futures = { version = "0.3", default-features = false, features = ["std"] }
+log = "0.4"
+raftq = { path = "raftq", default-features = false, features = ["json"] }
+serde = { version = "1", features = ["derive"] }
+serde_json = "1"
+tokio = { version = "1", features = ["macros", "rt-multi-thread", "signal", "time"] }
+
+[profile.dev]
+debug = false
+incremental = false
+EOF
+cargo build --quiet --manifest-path "$folder/Cargo.toml" --target-dir "$folder/target"
+echo "$folder/target/debug/released_interpreter"
