@@ -27,7 +27,7 @@ def existing(path: Path) -> str:
 
 def library(name: str, options: argparse.Namespace) -> Library:
     if name == "rust":
-        worker = options.rust_worker or options.raftq.parent / "examples/scenario_worker"
+        worker = options.rust_worker or options.raftq.parent / "../debug/examples/scenario_worker"
         return Library(name, [existing(worker), "{grace}"], {})
     if name == "python":
         command = [sys.executable, "-m", "raftq", "worker", "tasks:app", "--grace", "{grace}s"]
@@ -55,7 +55,7 @@ def main() -> int:
     parser.add_argument("raftq", type=Path, help="the server's binary")
     parser.add_argument("filters", nargs="*", help="parts of names, such as node/ or signals/")
     parser.add_argument("--jobs", type=int, default=8, help="concurrent scenarios (default 8)")
-    parser.add_argument("--rust-worker", type=Path, help="default: in examples/, beside the server")
+    parser.add_argument("--rust-worker", type=Path, help="default: in ../debug/examples")
     parser.add_argument("--node-package", type=Path, default=CLIENTS / "node")
     options = parser.parse_intermixed_args()
     binary = existing(options.raftq)

@@ -27,15 +27,21 @@ from world import Job, Proxy, World, expect, until
 RAN_ONCE = ["start", "end"]
 
 
+def wait_until_stopping(world: World) -> Job:
+    """Returns the delayed job that it needs to ask the leader."""
+    later = world.submit("quotes", {"count": 1}, "--in", "1h")
+    why = f"jobs/{later.id}/why"
+    until("the leader learns of the stop", lambda: "workers_stopping" in str(world.get(why)))
+    return later
+
+
 def stop_lets_a_job_finish(world: World, signals: list[int]) -> None:
     world.cluster()
     worker = world.worker()
     job = world.hold()
     for number in signals:
         worker.send_signal(number)
-    later = world.submit("quotes", {"count": 1}, "--in", "1h")
-    why = f"jobs/{later.id}/why"
-    until("the leader learns of the stop", lambda: "workers_stopping" in str(world.get(why)))
+    later = wait_until_stopping(world)
     world.raftq("run-now", later.id)
     job.release()
     expect(job.result(), worker.pid)
@@ -221,13 +227,68 @@ def job_waits_for_a_new_worker(world: World, task: str, argument: object, result
     expect(job.result(attempt=None), result)
 
 
-def held_steps(world: World, lease: str = "5m") -> Job:
+def new_task_reaches_a_busy_canary(world: World) -> None:
+    world.cluster()
+    world.worker("new")
+    busy = world.hold()
+    for _ in range(3):
+        world.worker("old")
+
+    def count_workers() -> int:
+        workers = (world.get("workers") or {}).get("workers", [])
+        return sum("tasks" in each["queues"] for each in workers)
+
+    until("all workers have registered", lambda: count_workers() == 4)
+    expect(world.submit("added", {}).result(attempt=None), "added")
+    expect(busy.events(), ["start"])
+
+
+def held_steps(world: World, *flags: str, lease: str = "5m") -> Job:
     """Submits three steps, and waits until the second one has started."""
     id = os.urandom(16).hex()
     argument = {"name": id, "count": 3, "pause_ms": 0, "hold_at": 1}
-    job = world.submit("steps", argument, "--id", id, lease=lease)
+    job = world.submit("steps", argument, "--id", id, *flags, lease=lease)
     until("the second step runs", lambda: any(it.startswith("run:1:") for it in job.events()))
     return job
+
+
+def started_steps(job: Job) -> list[int]:
+    return [int(event.split(":")[1]) for event in job.events()]
+
+
+def steps_continue_within_the_grace(world: World) -> None:
+    world.cluster()
+    worker = world.worker()
+    job = held_steps(world)
+    worker.terminate()
+    wait_until_stopping(world)
+    job.release()
+    expect(worker.exit_code(), 0)
+    expect(started_steps(job), [0, 1, 2])
+    job.result()
+
+
+def end_of_grace_waits_only_for_a_running_step(world: World) -> None:
+    world.cluster()
+    worker = world.worker(grace=1)
+    plain, limited, once = jobs = [
+        held_steps(world, "--kill-after", "2m", *flags)
+        for flags in ([], ["--interruptions", "3"], ["--at-most-once"])
+    ]
+    stepless = world.hold("--kill-after", "2m")
+    worker.terminate()
+    stepless.wait_for("the job without a step is requeued", lambda it: it["status"] == "pending")
+    for job in [*jobs, stepless]:
+        job.release()
+    expect(worker.exit_code(), 0)
+    expect([started_steps(job) for job in jobs], [[0, 1]] * 3)
+    world.worker()
+    for job, steps in [(plain, [0, 1, 2]), (limited, [0, 1, 1, 2])]:
+        job.result()
+        expect(started_steps(job), steps)
+    once.error()
+    saved = until("the steps", lambda: world.get(f"jobs/{once.id}/checkpoints"))["checkpoints"]
+    expect([each["name"] for each in saved], ["starts", "0"])
 
 
 def job_resumes_after_its_saved_steps(world: World) -> None:
@@ -270,6 +331,7 @@ def log_is_live_and_precedes_the_result(world: World) -> None:
 
 # The slowest rows come first, so that they overlap with the others.
 TABLE: dict[str, Callable[[World], None]] = {
+    "deploys/canary": new_task_reaches_a_busy_canary,
     "crashes/culprit": crashing_job_spares_its_neighbour,
     "crashes/killed": killed_worker_costs_an_attempt,
     "crashes/frozen": frozen_worker_cannot_overwrite_a_result,
@@ -287,6 +349,8 @@ TABLE: dict[str, Callable[[World], None]] = {
     "deploys/new-value": partial(
         job_waits_for_a_new_worker, task="ship", argument={"speed": "express"}, result="express"
     ),
+    "deploys/running-step": end_of_grace_waits_only_for_a_running_step,
+    "deploys/within-grace": steps_continue_within_the_grace,
     "signals/sigterm": partial(stop_lets_a_job_finish, signals=[SIGTERM]),
     # A launcher such as npm forwards the Ctrl-C that the worker has already received.
     "signals/repeated-sigint": partial(stop_lets_a_job_finish, signals=[SIGINT, SIGINT]),

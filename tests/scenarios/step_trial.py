@@ -79,19 +79,19 @@ def inject_faults(world, rng):
     return counts
 
 
-def judge(world, job):
+def judge(world, job, steps=STEPS):
     """Checks a job. Returns whether it resumed, and how many unsaved steps it repeated."""
     info = job.finished()
     expect(info["status"], "completed")
     saved = until("the steps", lambda: world.get(f"jobs/{job.id}/checkpoints"))["checkpoints"]
     fences = {each["name"]: each["fence"] for each in saved if each["kind"] == "step"}
-    expect(list(fences), [str(number) for number in range(STEPS)])
+    expect(list(fences), [str(number) for number in range(steps)])
     expect(json.loads(world.raftq("result", job.id)), [f"{n}:{f}" for n, f in fences.items()])
     runs = [event.split(":")[1:] for event in job.events() if event.startswith("run:")]
     for name, fence in runs:
         assert int(fence) <= fences[name], f"job {job.id} ran the saved step {name} again"
     assert len(runs) == len(set(map(tuple, runs))), f"an attempt of job {job.id} ran a step twice"
-    return len(set(fences.values())) > 1, len(runs) - STEPS
+    return len(set(fences.values())) > 1, len(runs) - steps
 
 
 def trial(name, options):
@@ -116,7 +116,7 @@ def main():
     parser.add_argument("--only", choices=INTERFACES, action="append", help="default: all")
     parser.add_argument("--jobs", type=int, default=500, help="jobs per interface (default 500)")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rust-worker", type=Path, help="default: in examples/, beside the server")
+    parser.add_argument("--rust-worker", type=Path, help="default: in ../debug/examples")
     parser.add_argument("--node-package", type=Path, default=CLIENTS / "node")
     options = parser.parse_args()
     for name in options.only or INTERFACES:

@@ -131,7 +131,8 @@ async fn ship<S>(_: Context, order: Order<S>) -> Result<S, Failure> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     env_logger::Builder::new().filter_level(log::LevelFilter::Warn).init();
-    let grace = env::args().nth(1).ok_or("usage: scenario_worker GRACE_SECONDS")?.parse()?;
+    let grace =
+        env::args().nth(1).ok_or("usage: scenario_worker GRACE_SECONDS [--slots N]")?.parse()?;
     let worker = Worker::new(&Client::from_env()?)
         .grace(Duration::from_secs(grace))
         .register_blocking(Task::new("hold"), hold)
@@ -145,6 +146,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .register(Task::new("ship"), ship::<NewSpeed>)
             .register(Task::new("added"), async |_, ()| Ok("added")),
         false => worker.register(Task::new("ship"), ship::<OldSpeed>),
+    };
+    let worker = match env::args().nth(3) {
+        Some(slots) => worker.slots(slots.parse()?),
+        None => worker,
     };
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
