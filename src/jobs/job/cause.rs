@@ -1,8 +1,8 @@
 //! Classifies why an attempt failed, for programs that act on it.
 //!
 //! The cause is derived from the stored error, whose wording never changes. It therefore needs no
-//! replicated state, and covers the jobs of every release. `clients/python/raftq/_causes.py` has
-//! the same rules.
+//! replicated state, and covers the jobs of every release.
+//! `clients/python/raftq/_cluster/_causes.py` has the same rules.
 
 use crate::jobs::job::{JobView, Status};
 
