@@ -95,7 +95,7 @@ def check(language: str, scratch: Path) -> bool:
     else:
         found = check_nodejs(build_nodejs(scratch), scratch)
     problems = unexpected(found, language)
-    print(f"{language}: compared with {' and '.join(RELEASES)}, {len(problems)} violations")
+    print(f"{language}: compared with {', '.join(RELEASES)}, {len(problems)} violations")
     for message in problems:
         print(f"  {message}")
     return not problems

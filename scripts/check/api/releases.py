@@ -4,4 +4,8 @@ from pathlib import Path
 
 _RELEASED = Path(__file__).resolve().parents[3] / "tests/released"
 
-RELEASES = {"0.2.0": _RELEASED / "8e84b4f", "0.3.0": _RELEASED / "4c6ec0e"}
+RELEASES = {
+    "0.2.0": _RELEASED / "8e84b4f",
+    "0.3.0": _RELEASED / "4c6ec0e",
+    "0.4.0": _RELEASED / "87a25dc",
+}
