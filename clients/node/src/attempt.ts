@@ -208,6 +208,11 @@ export function isFailure(job: Assignment, outcome: Outcome): boolean {
   return job.at_most_once === true || (!outcome.counts && hasUsedAllDelays(job));
 }
 
+/** Returns whether only the wait for steps can have run into a timeout or shutdown. */
+export function isInTime(outcome: Outcome, scope: StepScope | undefined): boolean {
+  return scope?.isInTime('output' in outcome ? 'returned' : 'threw') ?? false;
+}
+
 export function failedAttempt(job: Assignment, outcome?: Outcome): FailedAttempt {
   const { id, queue, attempt, retries_left } = job;
   const meta = visibleMeta(job.meta);
@@ -295,7 +300,7 @@ async function withSteps<T>(
     if (reason) {
       life.hasAbandonedStep = true;
       host.log(`[raftq: ${reason.message}]\n`);
-    } else if (isInHooks && ending === 'returned') {
+    } else if (isInHooks && ending === 'returned' && !life.scope?.isInTime(ending)) {
       // The hooks must not see a success that is discarded.
       host.signal.throwIfAborted();
     }
@@ -461,7 +466,8 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
       outcome = { error: 'the handler threw a value that cannot be printed' };
     }
     // The code that aborted the attempt reports the reason.
-    if ((life.hasAbandonedStep ?? !host.signal.aborted) && isFailure(job, outcome)) {
+    const stands = life.hasAbandonedStep ?? life.scope?.isInTime('threw');
+    if ((stands === true || !host.signal.aborted) && isFailure(job, outcome)) {
       app.monitor.notify(error, failedAttempt(job, outcome));
     }
     return outcome;

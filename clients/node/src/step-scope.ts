@@ -50,6 +50,10 @@ export class StepScope {
   #interrupt: (() => void) | undefined;
   /** The shutdown has kept a step from starting, so the handler's outcome does not count. */
   #hasHeldStep = false;
+  /** How the handler had ended before any abort, if only its steps have delayed the outcome. */
+  #endedInTime: Ending | undefined;
+  /** When the wait for those steps ends, on the clock of `performance.now()`. */
+  #waitEndMs = 0;
 
   constructor(host: StepHost, killAfterMs: number) {
     this.#host = host;
@@ -64,6 +68,13 @@ export class StepScope {
   /** Aborts once nothing can be read or saved any more. */
   get signal(): AbortSignal {
     return this.#storing.signal;
+  }
+
+  /** Returns whether an outcome counts despite a timeout or shutdown, because it came first. */
+  isInTime(ending: Ending): boolean {
+    const { why } = (this.#host.signal.reason ?? {}) as Partial<Aborted>;
+    if (this.#hasHeldStep || why === 'cancelled' || why === 'lost') return false;
+    return this.#endedInTime === ending;
   }
 
   /** Throws if the attempt was aborted or has ended. */
@@ -91,7 +102,9 @@ export class StepScope {
     try {
       return await action();
     } catch (error) {
-      if (this.#ending === 'threw' && !this.#isInStep()) this.lateErrors.push(error);
+      const isLate = this.#ending === 'threw' && !this.#isInStep();
+      // An abort may have caused the error.
+      if (isLate && !this.signal.aborted) this.lateErrors.push(error);
       throw error;
     } finally {
       if (--this.#active === 0) this.#wake();
@@ -136,9 +149,14 @@ export class StepScope {
   async settle(ending: Ending, isInHooks: boolean): Promise<Aborted | undefined> {
     const isBusy = () => this.#active > 0 && !(isInHooks && this.signal.aborted);
     if (!isBusy() || this.#isOver) return undefined;
+    this.#host.poll();
+    if (!this.#endedInTime) this.#waitEndMs = performance.now() + this.#killAfterMs;
+    if (!this.signal.aborted) this.#endedInTime = ending;
     this.#ending = ending;
     await this.#waitWhile(isBusy);
     this.#ending = undefined;
+    // An abort can still cut the hooks short.
+    if (isInHooks && !this.signal.aborted) this.#endedInTime = undefined;
     if (!isBusy() || this.signal.aborted) return undefined;
     this.end();
     const reason = new Aborted(
@@ -170,13 +188,12 @@ export class StepScope {
     if (!this.#ending || this.#hasHeldStep) this.#interrupt?.();
   }
 
-  /** Waits for at most `killAfterMs`. */
   async #waitWhile(holds: () => boolean): Promise<void> {
     const wait = { isLate: false };
     const timer = setTimeout(() => {
       wait.isLate = true;
       this.#wake();
-    }, this.#killAfterMs);
+    }, Math.max(this.#waitEndMs - performance.now(), 0));
     while (holds() && !wait.isLate) {
       // The host's own deadline follows an abort, and the process may exit then.
       if (this.signal.aborted) timer.unref();

@@ -5,8 +5,8 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 
 import {
-  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, RETRY_AFTERS_MAX, failedAttempt, runAttempt,
-  timeoutMessage,
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, RETRY_AFTERS_MAX, failedAttempt, isInTime,
+  runAttempt, timeoutMessage,
 } from './attempt.js';
 import {
   type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type FailureWatch, type JobAction,
@@ -21,6 +21,7 @@ import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
 import type { Registry } from './registry.js';
 import type { Grant } from './resources.js';
+import type { StepScope } from './step-scope.js';
 import { type Vertex, type Workflow, connected, summarize } from './workflow.js';
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
@@ -390,6 +391,7 @@ export class MemoryQueue implements Backend, TestQueue {
     };
     const timer = job.timeout && setTimeout(expire, Math.min(job.timeout, TIMER_MS_MAX));
     const log = new JobLog();
+    let steps: StepScope | undefined;
     const running = runAttempt(this.#app, assignment, {
       signal: abort.signal,
       poll,
@@ -399,10 +401,13 @@ export class MemoryQueue implements Backend, TestQueue {
       inputs: () => Promise.resolve(entry.inputs.map(({ info: { id, status }, result }) => (
         { id, status, stdout: result }
       ))),
-      checkpoints: () => ({
-        read: () => this.checkpoints(job.id),
-        save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
-      }),
+      checkpoints: (scope) => {
+        steps = scope;
+        return {
+          read: () => this.checkpoints(job.id),
+          save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
+        };
+      },
     });
     const outcome = await unlessStuck(running, abort.signal, killAfterMs);
     clearTimeout(timer);
@@ -411,6 +416,7 @@ export class MemoryQueue implements Backend, TestQueue {
     if (entry.abort !== abort) return;
     entry.abort = undefined;
     if (info.status !== 'running') return;
+    if (isInTime(outcome, steps)) timeout = undefined;
     if (timeout) this.#app.monitor.notify(timeout, failedAttempt(assignment));
     this.#settle(entry, timeout ? { error: timeout.message } : outcome);
   }

@@ -167,6 +167,13 @@ void describe('a deploy', { concurrency: 4 }, () => {
       assert.deepEqual([status, saved], [ending, ['a']]);
     });
 
+    test(`keeps the outcome of a ${ending} handler whose step it aborts`, async (t) => {
+      const flags = ['--interruptions', '5'];
+      const { status, saved } = await deploy(t, { flags }, (job, stop) =>
+        Promise.race([job.step('a', () => sleep(20).then(stop)), end()]));
+      assert.deepEqual([status, saved], [ending, []]);
+    });
+
     test(`requeues a job that has ${ending} because a step could not start`, async (t) => {
       const { status, saved } = await deploy(t, {}, async (job, stop) => {
         const gaveUp = latch();

@@ -89,6 +89,17 @@ testBoth({
     };
   },
 
+  'a timeout aborts only the step that a handler has left behind': (app, queue) => {
+    const task = app.task('hedges', { queue, ...patient, timeout: 300 }, (_: void, job) => {
+      const slow = job.step('slow', () => once(job.signal, 'abort').then(() => 'partial'));
+      return Promise.race([slow, Promise.resolve('done')]);
+    });
+    return async () => {
+      const job = await task.submit();
+      assert.deepEqual([await job.result(), await saved(job)], ['done', []]);
+    };
+  },
+
   'nothing is saved after a timeout, however the code has learned of it': (app, queue) => {
     const options = { queue, timeout: 500, killAfter: '1m' };
     const inTime = new Set<string>();

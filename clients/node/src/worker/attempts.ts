@@ -192,7 +192,7 @@ export class Attempts {
     if (attempt) Object.assign(attempt.job, budget);
   }
 
-  finished(key: string, outcome: Outcome): void {
+  finished(key: string, outcome: Outcome, stands: boolean): void {
     const attempt = this.#running.get(key);
     const job = attempt?.job ?? this.#stuck.get(key);
     if (job) this.#handlers.delete(job.id);
@@ -203,6 +203,8 @@ export class Attempts {
       if (!attempt.aborted && now >= attempt.deadline) {
         attempt.aborted = { why: 'timeout', message: timeoutMessage(attempt.job) };
       }
+      const why = attempt.aborted?.why;
+      if (stands && (why === 'timeout' || why === 'shutdown')) delete attempt.aborted;
       this.#returned.set(key, { ...attempt, outcome, deadline: now + PULSE_MS });
     } else if (attempt) {
       this.#skip(attempt, 'error' in outcome ? outcome.error : 'not started');

@@ -43,7 +43,8 @@ export type ToProtocol =
   | { type: 'log'; key: string; text: string; omitted: number }
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'revised'; key: string; budget: RetryBudget }
-  | { type: 'finished'; key: string; outcome: Outcome }
+  /** `stands`: the handler had ended before any timeout or shutdown. */
+  | { type: 'finished'; key: string; outcome: Outcome; stands: boolean }
   /** The runner has aborted an overdue attempt. */
   | { type: 'interrupted'; key: string }
   | { type: 'uncaught'; key: string; message: string }

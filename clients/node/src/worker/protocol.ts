@@ -149,7 +149,7 @@ export class Protocol {
       case 'revised':
         return this.#attempts.revised(message.key, message.budget);
       case 'finished':
-        return this.#attempts.finished(message.key, message.outcome);
+        return this.#attempts.finished(message.key, message.outcome, message.stands);
       case 'interrupted':
         return this.#attempts.abort(message.key, 'shutdown', SHUTDOWN_MESSAGE);
       case 'uncaught':

@@ -9,8 +9,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { MessageChannel, Worker, receiveMessageOnPort } from 'node:worker_threads';
 
 import {
-  type Assignment, DECLINED_MS, type Input, type Outcome, type Uncaught, failedAttempt, label,
-  runAttempt, whyDeclined,
+  type Assignment, DECLINED_MS, type Input, type Outcome, type Uncaught, failedAttempt, isInTime,
+  label, runAttempt, whyDeclined,
 } from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError } from '../errors.js';
@@ -169,7 +169,8 @@ class Runner {
     this.#poll();
     const outcome = this.#unstarted(abort.signal) ?? (await this.#run(key, job, abort));
     this.#aborts.delete(key);
-    this.send({ type: 'finished', key, outcome });
+    const stands = isInTime(outcome, this.#scopes.get(abort));
+    this.send({ type: 'finished', key, outcome, stands });
     // By the next turn, Node.js has raised the rejections that the handler has left behind.
     if (this.#isPulseScheduled) return;
     this.#isPulseScheduled = true;
