@@ -15,7 +15,7 @@ use crate::client::json::{decode, encode};
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::ledger::Ledger;
-use crate::client::worker::scope::{Unfinished, Work};
+use crate::client::worker::scope::Caller;
 use crate::jobs::checkpoints::limits::{name_fault, totals_fault, used_twice};
 use crate::jobs::checkpoints::{
     Checkpoint, CheckpointKind, CheckpointWrite, Operation, other_kind,
@@ -52,8 +52,9 @@ impl Context {
     /// the value as it is decoded from JSON. An error is not saved. Requires cluster level 8.
     ///
     /// A step runs **at least once**: if the worker dies before the save, the step runs again. A
-    /// blocking handler can call this through any `block_on`. A stopping worker starts no further
-    /// step, and requeues the job once its running steps are saved.
+    /// blocking handler can call this through any `block_on`. When a stopping worker's grace period
+    /// ends, a running step gets half of the job's `kill_after` to finish. A step that returns
+    /// after its attempt was abandoned is not saved.
     ///
     /// Dropping this future drops `work`, so run parallel steps with `join!`, not `try_join!`. The
     /// result of finished work is still saved, and a second call with the name returns it.
@@ -86,18 +87,19 @@ impl Context {
             claim.keep();
             return decoded(name, &saved.value);
         }
-        let running = self.begin(Work::Step).await?;
+        let Some(_running) = self.scope().begin_step() else {
+            // An earlier error could start a fallback, or drop the steps that are still running.
+            if !self.scope().has_returned() {
+                self.cancelled().await;
+            }
+            return Err(attempt_ended());
+        };
         let work = async move {
             let value = encoded(name, &work().await.map_err(Into::into)?)?;
             // A value that no later attempt could read must not be saved.
             decoded::<T>(name, &value).map(|_| value.clone())
         };
-        let value = self.run_step(name, work).await;
-        drop(running);
-        if self.scope().is_last_step() {
-            return Err(self.hold_back().await);
-        }
-        let value = value?;
+        let value = self.run_step(name, work).await?;
         claim.keep();
         decoded(name, &value)
     }
@@ -122,13 +124,12 @@ impl Context {
         T: Serialize + DeserializeOwned,
     {
         let (claim, saved) = self.claim(CheckpointKind::Cursor, name).await?;
-        let iteration = Some(self.begin(Work::Iteration).await?);
         claim.keep();
         let (value, version) = match saved {
             Some(saved) => (decoded(name, &saved.value)?, saved.version),
             None => (initial, 0),
         };
-        Ok(Cursor { context: self.clone(), name: name.into(), value, version, iteration })
+        Ok(Cursor { context: self.clone(), name: name.into(), value, version })
     }
 
     /// Runs the work of a step, and saves its value.
@@ -138,8 +139,9 @@ impl Context {
         work: impl Future<Output = Result<Bytes, Failure>>,
     ) -> Result<Bytes, Failure> {
         let started = clock::now();
-        let value = self.scope().run_step(work).await.ok_or_else(attempt_ended)?;
-        if value.as_ref().is_err_and(|failure| failure.next().retry_after_ms().is_none()) {
+        let value = self.scope().run_as(Caller::Step, work).await;
+        let has_failed = value.as_ref().is_err_and(|it| it.next().retry_after_ms().is_none());
+        if has_failed && !self.is_abandoned() {
             // The web UI looks for this line.
             self.log(format!("raftq: step {name:?} failed"));
         }
@@ -148,24 +150,6 @@ impl Context {
         let write = self.write(Operation::SaveStep, name, value.clone());
         self.save(CheckpointWrite { duration_ms, ..write }).await?;
         Ok(value)
-    }
-
-    /// Counts work as unfinished, unless the attempt must end before it.
-    async fn begin(&self, work: Work) -> Result<Unfinished, Failure> {
-        let unfinished = self.scope().begin(work).filter(|_| !self.is_over());
-        match unfinished {
-            Some(unfinished) => Ok(unfinished),
-            None => Err(self.hold_back().await),
-        }
-    }
-
-    /// Waits until an async handler has been dropped, and returns the error for any other caller.
-    async fn hold_back(&self) -> Failure {
-        self.scope().hold_back().await;
-        if self.scope().is_paused() {
-            self.mark_taken_away();
-        }
-        attempt_ended()
     }
 
     /// Marks a name as used, and returns what an earlier attempt has saved under it.
@@ -177,9 +161,7 @@ impl Context {
         if let Some(fault) = name_fault(name) {
             return Err(Failure::final_(fault));
         }
-        if self.is_over() {
-            return Err(self.hold_back().await);
-        }
+        self.scope().note_use();
         let ledger = self.ledger();
         // An earlier call may have been dropped during its save.
         let saving = ledger.state().saving.get(name).cloned();
@@ -191,10 +173,8 @@ impl Context {
             let (id, fence, name) = (self.id(), Some(self.fence()), Some(name.into()));
             ledger.load(self.ask(Request::ReadCheckpoints { id, fence, name }).await?);
         }
+        self.check_not_abandoned()?;
         let mut state = ledger.state();
-        if state.used.is_empty() {
-            self.announce_steps();
-        }
         let saved = state.saved.get(name).cloned();
         if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != kind) {
             return Err(Failure::final_(other_kind(saved)));
@@ -216,9 +196,6 @@ impl Context {
     async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
         if let Some(fault) = write.fault().or_else(|| self.fault_in_test(&write)) {
             return Err(Failure::final_(fault));
-        }
-        if self.scope().is_notified() {
-            return Err(attempt_ended());
         }
         let InputSource::Cluster(_) = self.source() else { return self.send(write).await };
         let (context, unfinished) = (self.clone(), self.scope().begin_save());
@@ -255,13 +232,15 @@ impl Context {
         totals_fault(&write.name, others.count() + 1, bytes + write.value.len())
     }
 
+    fn check_not_abandoned(&self) -> Result<(), Failure> {
+        if self.is_abandoned() { Err(attempt_ended()) } else { Ok(()) }
+    }
+
     /// Repeats a request until the cluster decides it, or the attempt has ended.
     async fn ask(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
         let mut has_warned = false;
         loop {
-            if !self.may_save() {
-                return Err(attempt_ended());
-            }
+            self.check_not_abandoned()?;
             let InputSource::Cluster(client) = self.source() else { return Ok(Vec::new()) };
             let error = match client.ask_checkpoints(request.clone()).await {
                 Ok(checkpoints) => return Ok(checkpoints),
@@ -290,8 +269,6 @@ pub struct Cursor<T> {
     name: String,
     value: T,
     version: u64,
-    /// The work since the last save.
-    iteration: Option<Unfinished>,
 }
 
 impl<T: Serialize + DeserializeOwned> Cursor<T> {
@@ -300,8 +277,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
         &self.value
     }
 
-    /// Replaces the value, and returns once a majority of the nodes has it on disk. A stopping
-    /// worker ends the attempt after the save.
+    /// Replaces the value, and returns once a majority of the nodes has it on disk.
     ///
     /// # Errors
     /// As for [`Context::step`].
@@ -312,8 +288,7 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
         self.version = self.version.saturating_add(1);
         let write = self.context.write(Operation::SaveCursor, &self.name, bytes);
         self.context.save(CheckpointWrite { version: self.version, ..write }).await?;
-        (self.value, self.iteration) = (value, None);
-        self.iteration = Some(self.context.begin(Work::Iteration).await?);
+        self.value = value;
         Ok(())
     }
 }

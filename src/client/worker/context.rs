@@ -14,8 +14,8 @@ use crate::client::worker::job_log::JobLog;
 #[cfg(feature = "json")]
 use crate::client::worker::ledger::Ledger;
 use crate::client::worker::scope::Scope;
-use crate::client::worker_protocol::Overtime;
 pub use crate::client::worker_protocol::abandoned::Abandoned;
+use crate::client::worker_protocol::{Overtime, Steps};
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
@@ -52,8 +52,6 @@ pub(crate) struct PendingUpdates {
     pub(crate) progress: Option<(u8, String)>,
     /// The sum of the requested timeout extensions.
     pub(crate) more: Duration,
-    /// The handler has used a step or a cursor.
-    pub(crate) has_steps: bool,
 }
 
 /// The worker's lease deadline. After a process freeze or a host suspend, a handler may resume
@@ -104,17 +102,6 @@ impl SharedState {
     fn abandon(&self, why: Abandoned) {
         let (is_new, not) = (Ordering::AcqRel, Ordering::Acquire);
         let _was_before = self.abandoned.compare_exchange(0, why.code(), is_new, not).is_err();
-    }
-
-    fn is_lease_over(&self) -> bool {
-        self.lease.is_over(self.overtime_ms.load(Ordering::Acquire))
-    }
-
-    fn abandonment(&self) -> Option<Abandoned> {
-        if self.is_lease_over() {
-            self.abandon(Abandoned::TakenAway);
-        }
-        Abandoned::from_code(self.abandoned.load(Ordering::Acquire))
     }
 
     fn prolong(&self, lease_ms: Option<u64>) {
@@ -219,14 +206,14 @@ impl ContextHandle {
 
     /// Abandons the attempt, so that the handler's result is ignored. The first reason is kept.
     pub(crate) fn mark_abandoned(&self, why: Abandoned) {
-        self.state.scope.abandon();
         self.state.abandon(why);
     }
 
-    /// Ends the attempt between steps, unless that could fail its job.
-    pub(super) fn stop(&self) {
-        if self.state.details.may_end_between_steps() {
-            self.state.scope.stop();
+    /// Ends the grace period, and returns what the shutdown has to wait for.
+    pub(super) fn close_steps(&self, now: Moment) -> Steps {
+        match self.state.scope.close(now) {
+            Steps::Running if !self.state.details.may_end_between_steps() => Steps::Idle,
+            steps @ (Steps::Unused | Steps::Idle | Steps::Running) => steps,
         }
     }
 }
@@ -428,8 +415,7 @@ impl Context {
     /// Returns `true` if the attempt was abandoned, in which case its result will be ignored.
     ///
     /// An async handler is dropped when its attempt is abandoned. A blocking handler should check
-    /// this periodically and return. A step that gets `true` is not saved, because its work may
-    /// have ended early. After `true` outside a step, no step or cursor is saved.
+    /// this periodically and return. No step or cursor is saved from then on.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.why_abandoned().is_some()
@@ -438,13 +424,16 @@ impl Context {
     /// Returns why the attempt was abandoned, or `None` if it was not.
     #[must_use]
     pub fn why_abandoned(&self) -> Option<Abandoned> {
-        self.state.abandonment().inspect(|_| self.state.scope.notify())
+        if self.state.lease.is_over(self.state.overtime_ms.load(Ordering::Acquire)) {
+            self.state.abandon(Abandoned::TakenAway);
+        }
+        Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire))
     }
 
     /// Returns `true` if the job was cancelled. A worker learns of this within about a second.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
-        self.state.abandonment() == Some(Abandoned::Cancelled) && self.is_abandoned()
+        self.why_abandoned() == Some(Abandoned::Cancelled)
     }
 
     /// Waits until the attempt is abandoned, and returns the reason.
@@ -462,25 +451,6 @@ impl Context {
 impl Context {
     pub(super) fn ledger(&self) -> &Ledger {
         &self.state.ledger
-    }
-
-    /// Like [`Context::is_abandoned`], but the handler does not count as notified.
-    pub(super) fn is_over(&self) -> bool {
-        self.state.abandonment().is_some()
-    }
-
-    pub(super) fn may_save(&self) -> bool {
-        !self.state.scope.is_closed() && !self.state.is_lease_over()
-    }
-
-    /// Marks an attempt that ends between steps as abandoned, before its worker does.
-    pub(super) fn mark_taken_away(&self) {
-        self.state.abandon(Abandoned::TakenAway);
-    }
-
-    /// Tells the worker that a shutdown may have to wait for a step.
-    pub(super) fn announce_steps(&self) {
-        self.state.update(|updates| updates.has_steps = true);
     }
 
     pub(super) fn has_checkpoints(&self) -> bool {

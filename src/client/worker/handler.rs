@@ -15,6 +15,7 @@ use crate::client::worker::failure::Failure;
 use crate::client::worker::panic_trace;
 use crate::client::worker::redaction::redact;
 use crate::client::worker::returns::{HandlerError, Returns};
+use crate::client::worker::scope::Caller;
 use crate::jobs::job::attempt::Attempt;
 use crate::jobs::job::{Body, ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
@@ -72,6 +73,7 @@ where
             // The thread continues if the attempt is abandoned.
             let _execution = execution;
             let running = context.clone();
+            let _entered = running.scope().enter(Caller::Handler);
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
                 Ok(Err(error)) => verdict(Err(failure(error, &running))),
@@ -82,28 +84,28 @@ where
     })
 }
 
-/// Runs an attempt, including its unfinished steps. The result is `None` if it was interrupted.
+/// Runs an attempt, including its unfinished steps.
 pub(crate) fn run(
     handlers: &Handlers,
     context: Context,
     assignment: Attempt,
-) -> BoxFuture<'static, Option<Ended>> {
+) -> BoxFuture<'static, Ended> {
     let why = match (handlers.get(&assignment.queue), assignment.body) {
         (Some(handler), Body::Payload(payload)) => {
             // Defer the call, so that all of the handler runs on the application's runtime.
             let handler = Arc::clone(handler);
             return async move {
                 let handling = async { handler(context.clone(), payload).await };
-                let (mut verdict, next) = context.scope().run(handling).await?;
+                let (mut verdict, next) = context.scope().run(handling).await;
                 context.add_log_to(&mut verdict);
-                Some((verdict, next))
+                (verdict, next)
             }
             .boxed();
         }
         (Some(_), Body::Command(_)) => "this worker cannot run commands".to_owned(),
         (None, _) => format!("this worker has no handler for the queue {}", assignment.queue),
     };
-    failed(Failure::new(why)).map(Some).boxed()
+    failed(Failure::new(why))
 }
 
 /// Fails an attempt without running a handler.
@@ -186,7 +188,7 @@ mod tests {
             Default::default(),
             futures::channel::mpsc::channel(1).0,
         );
-        tasks::block_on(run(&handlers, context, assignment)).unwrap()
+        tasks::block_on(run(&handlers, context, assignment))
     }
 
     #[test]

@@ -132,8 +132,8 @@ fn dispatcher(tasks: Tasks) -> Handler {
     })
 }
 
-/// Leaves a job to another worker. Workers take turns, so with a fixed delay, two jobs could each
-/// return to the wrong worker forever.
+/// Leaves a job to another worker. The leader recognizes this by the text of `why`. An older leader
+/// does not, and with a fixed delay, two jobs could each return to the wrong worker forever.
 fn declined(why: String) -> Failure {
     Failure::retry_after(RETRY_DELAY.mul_f64(0.5 + fastrand::f64()), why)
 }

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
-use futures::future::{BoxFuture, Fuse};
+use futures::future::{AbortHandle, BoxFuture, Fuse, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
@@ -47,7 +47,6 @@ use crate::client::worker::live_logs::LiveLogs;
 use crate::client::worker::monitoring::{OutageWarnings, log_failure};
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker::returns::{HandlerError, Returns};
-use crate::client::worker::scope::ScopeGuard;
 use crate::client::worker_protocol::{
     Ask, Interruption, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
 };
@@ -274,9 +273,9 @@ impl Worker {
     /// Runs the worker until `shutdown` completes, then stops gracefully. The worker also stops
     /// when it becomes idle after `raftq worker drain NAME`.
     ///
-    /// A stopping worker starts no new jobs. It requeues a job before its next step, and all other
-    /// unfinished jobs after the grace period. A step that is running then still has the job's
-    /// `kill_after` to finish. Interrupted attempts do not count as failures.
+    /// A stopping worker starts no new jobs. After the grace period, it abandons and requeues the
+    /// unfinished jobs. A step that is running then first gets half of the job's `kill_after` to
+    /// finish. Interrupted attempts do not count as failures.
     ///
     /// Dropping this future drops the handlers. The cluster considers the worker lost after 3 s.
     ///
@@ -332,7 +331,6 @@ impl Worker {
             handlers: self.handlers,
             running: BTreeMap::new(),
             abandoned: BTreeMap::new(),
-            settling: BTreeMap::new(),
             is_stopping: Arc::clone(&is_stopping),
             started,
             ended,
@@ -357,15 +355,13 @@ type PendingCall = BoxFuture<'static, (Ask, Result<Reply, Error>)>;
 /// How the future of an attempt has ended.
 enum Outcome {
     Finished(Ended),
-    /// The attempt has ended between steps, or the worker had abandoned it.
-    Interrupted,
+    Abandoned,
     /// The shutdown began before the handler did.
     Unstarted,
 }
 
 struct Running {
-    /// Moves to [`WorkerLoop::settling`] if the attempt is abandoned.
-    scope: Option<ScopeGuard>,
+    abort: AbortHandle,
     hold: ContextHandle,
     fence: Fence,
     logs: Arc<LiveLogs>,
@@ -376,6 +372,7 @@ impl Drop for Running {
     /// attempt is harmless.
     fn drop(&mut self) {
         self.hold.mark_abandoned(Abandoned::TakenAway);
+        self.abort.abort();
         self.logs.end(self.fence);
     }
 }
@@ -389,8 +386,6 @@ struct WorkerLoop {
     running: BTreeMap<Fence, Running>,
     /// Abandoned handlers that may still be running.
     abandoned: BTreeMap<Fence, WeakHandle>,
-    /// The abandoned attempts that may still save their running steps.
-    settling: BTreeMap<Fence, ScopeGuard>,
     is_stopping: Arc<AtomicBool>,
     /// New attempts for the executor. Bounded by the number of running and abandoned handlers.
     started: mpsc::UnboundedSender<Attempt>,
@@ -424,6 +419,11 @@ impl WorkerLoop {
                 protocol.logged(fence, weak.log());
                 protocol.stopped(fence);
             }
+            if protocol.is_grace_over(now) {
+                for (fence, running) in &self.running {
+                    protocol.note_steps(*fence, running.hold.close_steps(now));
+                }
+            }
             for order in protocol.step(now) {
                 match order {
                     Order::Call { ask, request, timeout } => {
@@ -442,7 +442,6 @@ impl WorkerLoop {
                     Order::Abandon(fence, why) => self.abandon(fence, why, &mut protocol),
                 }
             }
-            self.settling.retain(|fence, _| protocol.may_save_steps(*fence, now));
             if let Some(report) = protocol.stop_report() {
                 return report;
             }
@@ -480,10 +479,7 @@ impl WorkerLoop {
                         self.forward_updates(fence, &mut protocol, now);
                     }
                 }
-                () = shutdown => {
-                    protocol.stop(clock::now().after(self.grace));
-                    self.running.values().for_each(|it| it.hold.stop());
-                }
+                () = shutdown => protocol.stop(clock::now().after(self.grace)),
                 () = timer => timer_at = Moment::NEVER,
             }
         }
@@ -499,7 +495,7 @@ impl WorkerLoop {
         self.forward_updates(fence, protocol, now);
         let (verdict, step) = match outcome {
             Outcome::Finished(ended) => ended,
-            Outcome::Interrupted => return protocol.end_between_steps(fence, now),
+            Outcome::Abandoned => return,
             Outcome::Unstarted => {
                 if self.running.remove(&fence).is_some() {
                     protocol.unstarted(fence, "its worker was not accepting jobs");
@@ -526,18 +522,14 @@ impl WorkerLoop {
         if updates.more > Duration::ZERO {
             protocol.extend(fence, updates.more);
         }
-        if updates.has_steps {
-            protocol.note_steps(fence);
-        }
         if let Some(progress) = updates.progress {
             protocol.queue_progress(fence, progress, now);
         }
     }
 
     fn abandon(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
-        if let Some(mut running) = self.running.remove(&fence) {
+        if let Some(running) = self.running.remove(&fence) {
             running.hold.mark_abandoned(why);
-            self.settling.extend(running.scope.take().map(|scope| (fence, scope)));
             if why == Abandoned::TimedOut {
                 log_failure(&running.hold.context(), "timed out", NextStep::Usual);
             }
@@ -559,16 +551,15 @@ impl WorkerLoop {
         );
         let execution = context.execution();
         self.logs.add(assignment.id, fence, assignment.attempt, context.shared_log());
-        let scope = Some(ScopeGuard(Arc::clone(context.scope())));
-        let handling = run(&self.handlers, context, assignment);
+        let (handling, abort) = abortable(run(&self.handlers, context, assignment));
         let (ended, is_stopping) = (self.ended.clone(), Arc::clone(&self.is_stopping));
-        self.running.insert(fence, Running { scope, hold, fence, logs: Arc::clone(&self.logs) });
+        self.running.insert(fence, Running { abort, hold, fence, logs: Arc::clone(&self.logs) });
         let attempt = async move {
             let outcome = if is_stopping.load(Ordering::Acquire) {
                 drop(handling);
                 Outcome::Unstarted
             } else {
-                handling.await.map_or(Outcome::Interrupted, Outcome::Finished)
+                handling.await.map_or(Outcome::Abandoned, Outcome::Finished)
             };
             drop(execution);
             let _worker_has_stopped = ended.unbounded_send((fence, outcome)).is_err();

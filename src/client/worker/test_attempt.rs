@@ -109,7 +109,6 @@ impl TestAttempt {
     pub fn abandon(&mut self, why: Abandoned) {
         if let Some(handle) = self.handle.take() {
             handle.mark_abandoned(why);
-            self.context.scope().close();
         }
     }
 

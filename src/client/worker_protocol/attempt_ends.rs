@@ -34,8 +34,6 @@ pub(super) struct Ending {
     /// When a command is killed at the latest. A handler cannot be killed, so the worker reports
     /// the attempt at this time instead. `None` for a cancelled attempt, until its lease expires.
     pub(super) kill_at: Option<Moment>,
-    /// Only a timeout or a shutdown has ended the attempt, so the cluster counts it as running.
-    pub(super) owns_job: bool,
     /// The handler's log, in an otherwise empty verdict.
     log: Option<Verdict>,
     /// The handler has outlived `kill_at`. It now only blocks other attempts of its job.
@@ -223,7 +221,7 @@ impl WorkerProtocol {
     }
 
     /// Stops the attempts at once, because their incarnation is about to end. If the worker's lease
-    /// has expired, the leased attempts continue.
+    /// has expired, the leased attempts continue. A shutdown first waits for running steps.
     pub(super) fn abandon_all(&mut self, why: Interruption, now: Moment) {
         let is_spared =
             |it: &AttemptState| why == Interruption::LeaseExpired && it.overtime().is_some();
@@ -253,11 +251,12 @@ impl WorkerProtocol {
     fn drop_handler(&mut self, fence: Fence, why: Interruption, now: Moment) {
         let running = self.running.get(&fence).map(|it| &it.attempt);
         let attempt = running.or(self.ending.get(&fence).map(|it| &it.attempt));
-        if let Some(attempt) =
-            attempt.filter(|it| it.has_steps && why == Interruption::WorkerStopped)
-        {
-            let kill_at = now.after(attempt.kill_after());
-            return self.abandon(fence, why, Some(kill_at));
+        let stopped = attempt.filter(|_| why == Interruption::WorkerStopped);
+        if stopped.and_then(|it| self.steps_deadline(it)).is_some_and(|end| now < end) {
+            return;
+        }
+        if let Some(end) = stopped.and_then(|it| self.cleanup_deadline(it)) {
+            return self.abandon(fence, why, Some(end.max(now.after(STOP_TIME))));
         }
         match self.ending.get(&fence).map(|ending| ending.why) {
             // A timed-out attempt counts as a failure, so its job must not simply be requeued.
@@ -269,8 +268,6 @@ impl WorkerProtocol {
     /// Tells the driver to stop an attempt. For an attempt that is already stopping, only an
     /// earlier `kill_at` has an effect.
     pub(super) fn abandon(&mut self, fence: Fence, why: Interruption, kill_at: Option<Moment>) {
-        let owns_job = matches!(why, Interruption::TimedOut(_) | Interruption::WorkerStopped);
-        self.ending.entry(fence).and_modify(|ending| ending.owns_job &= owns_job);
         if let Some(Running { attempt, .. }) = self.running.remove(&fence) {
             self.abandoned += u64::from(!matches!(why, Interruption::TimedOut(_)));
             self.notes.forget(fence);
@@ -280,7 +277,6 @@ impl WorkerProtocol {
                 why,
                 abandoned_by: self.incarnation,
                 kill_at,
-                owns_job,
                 log: None,
                 is_reported: false,
                 is_awaited: false,

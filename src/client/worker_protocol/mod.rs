@@ -46,6 +46,7 @@ use crate::wire::message::{Code, Reply, Request};
 
 pub(crate) use interruption::Interruption;
 pub(crate) use overtime::Overtime;
+pub(crate) use steps::Steps;
 
 /// Timeout before a report or release is resent. A leader always responds sooner.
 const CALL_TIME: Duration = Duration::from_secs(6);
@@ -171,8 +172,7 @@ struct AttemptState {
     lease_ms: Option<u64>,
     kill_after_ms: Option<u64>,
     is_at_most_once: bool,
-    /// The handler has used a step or a cursor.
-    has_steps: bool,
+    steps: Steps,
     /// What the attempt has used, once it has stopped.
     usage: Usage,
 }
@@ -185,7 +185,7 @@ impl AttemptState {
             lease_ms: assignment.details.lease_ms,
             kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
             is_at_most_once: assignment.details.at_most_once,
-            has_steps: false,
+            steps: Steps::Unused,
             usage: Usage::default(),
         }
     }
@@ -403,13 +403,14 @@ impl WorkerProtocol {
         let Session { registering, reserving, release_backoff, heartbeat_due, .. } = &self.session;
         let calls = [registering, reserving, release_backoff, &self.reporting, &self.leaving];
         let timeouts = self.running.values().map(|it| it.times_out.map(|(at, _)| at));
+        let steps = self.running.values().map(|it| self.steps_deadline(&it.attempt));
         let overdue = self.ending.values().map(Ending::report_at);
         let blocked = self.session.waiting.iter().map(|waiting| waiting.returns_at);
         let leases = [self.lease(), self.next_expiry()];
         let others = [Some(*heartbeat_due), self.reassign_not_before, self.notes.wake_at()];
         let stop = self.stop.iter().flat_map(Stop::times);
         let all = calls.into_iter().map(Backoff::wake_at).chain(timeouts).chain(overdue);
-        let all = all.chain(blocked).chain(leases).chain(others).chain(stop);
+        let all = all.chain(blocked).chain(leases).chain(others).chain(stop).chain(steps);
         all.flatten().filter(|at| *at > self.stepped).min().unwrap_or(Moment::NEVER)
     }
 

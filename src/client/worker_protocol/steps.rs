@@ -1,27 +1,38 @@
-//! How long the running steps of an abandoned handler may continue.
+//! How a handler's steps delay a shutdown after its grace period.
 
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::{Interruption, WorkerProtocol};
+use crate::client::worker_protocol::{AttemptState, WorkerProtocol};
 use crate::types::Fence;
 
+/// What a handler's steps are doing after the grace period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Steps {
+    Unused,
+    /// The handler is abandoned, and has until the end of its `kill_after` to clean up.
+    Idle,
+    /// The handler continues, for up to half of its `kill_after`.
+    Running,
+}
+
 impl WorkerProtocol {
-    /// Records that a handler uses steps. A shutdown gives such a handler its `kill_after`.
-    pub(crate) fn note_steps(&mut self, fence: Fence) {
-        self.running.entry(fence).and_modify(|running| running.attempt.has_steps = true);
+    pub(crate) fn is_grace_over(&self, now: Moment) -> bool {
+        self.stop.as_ref().is_some_and(|stop| stop.grace_end <= now)
     }
 
-    /// Abandons an attempt that a shutdown has stopped between two steps, unless it is abandoned.
-    pub(crate) fn end_between_steps(&mut self, fence: Fence, now: Moment) {
-        if let Some(kill_after) = self.running.get(&fence).map(|it| it.attempt.kill_after()) {
-            self.abandon(fence, Interruption::WorkerStopped, Some(now.after(kill_after)));
-        }
+    /// Once the grace period is over, call this before each [`WorkerProtocol::step`].
+    pub(crate) fn note_steps(&mut self, fence: Fence, steps: Steps) {
+        self.running.entry(fence).and_modify(|running| running.attempt.steps = steps);
     }
 
-    /// Returns whether the cluster still accepts the steps of an abandoned attempt.
-    pub(crate) fn may_save_steps(&self, fence: Fence, now: Moment) -> bool {
-        self.ending.get(&fence).is_some_and(|ending| {
-            let overtime = ending.attempt.overtime().map(|it| it.stop).unwrap_or_default();
-            ending.owns_job && !ending.is_reported && now < self.lease_end.after(overtime)
-        })
+    /// Returns when a shutdown stops waiting for a handler's running steps.
+    pub(super) fn steps_deadline(&self, attempt: &AttemptState) -> Option<Moment> {
+        let stop = self.stop.as_ref().filter(|_| attempt.steps == Steps::Running)?;
+        Some(stop.grace_end.after(attempt.kill_after() / 2))
+    }
+
+    /// Returns when a shutdown stops waiting for the cleanup of a handler with steps.
+    pub(super) fn cleanup_deadline(&self, attempt: &AttemptState) -> Option<Moment> {
+        let stop = self.stop.as_ref().filter(|_| attempt.steps != Steps::Unused)?;
+        Some(stop.grace_end.after(attempt.kill_after()))
     }
 }

@@ -113,7 +113,17 @@ impl Running {
     }
 }
 
+/// Records an event when it is dropped.
+struct Cleanup(Events, String);
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        self.0.add(&self.1);
+    }
+}
+
 async fn deployed(job: Context, name: String, events: Events) -> Result<(), Failure> {
+    let _cleanup = Cleanup(events.clone(), format!("!cleaned {name}"));
     let (job, events) = (&job, &events);
     let step = |number: u8, gate: &'static str| events.step(job, format!("{name}{number}"), gate);
     match name.as_str() {
@@ -134,22 +144,15 @@ async fn deployed(job: Context, name: String, events: Events) -> Result<(), Fail
             let fast = async { step(2, "!go").await.and(step(3, "!go").await) };
             try_join!(step(1, "!slow"), fast).map(drop)
         }
-        "endless" => {
-            let mut cursor = job.cursor("endless", 0).await?;
-            events.add("!endless");
-            loop {
-                sleep(Duration::from_millis(50)).await;
-                cursor.save(1).await?;
-            }
+        "last" => step(1, "!go").await,
+        "impatient" => {
+            step(1, "!go").await?;
+            step(2, "!go").now_or_never().unwrap_or(Ok(()))
         }
-        "cursor" => {
-            let mut next = job.cursor("next", 1).await?;
-            for number in *next.value()..=2 {
-                events.add(&format!("cursor{number}"));
-                events.until("!go").await;
-                next.save(number + 1).await?;
-            }
-            Ok(())
+        "stepless" => {
+            let _open = job.cursor("unsaved", 0).await?;
+            events.add("!stepless");
+            pending().await
         }
         _ => {
             step(1, "!go").await?;
@@ -162,133 +165,108 @@ async fn deployed(job: Context, name: String, events: Events) -> Result<(), Fail
 }
 
 #[tokio::test]
-async fn a_stopping_worker_ends_attempts_between_steps() {
-    let ((_cluster, client), events) = (start("rust-deploy"), Events::default());
-    let running = Running::start(worker(&client, &events, deployed).grace(HOUR));
-    let mut ids = Vec::new();
-    let special = [job("blocking").queue("blocking"), job("once").at_most_once()];
-    for job in ["async", "cursor", "nested", "parallel"].map(job).into_iter().chain(special) {
-        ids.push(submit(&client, job).await);
+async fn a_job_finishes_undisturbed_within_the_grace_period() {
+    let ((_cluster, client), events) = (start("rust-grace"), Events::default());
+    let worker = worker(&client, &events, |job, name, events| async move {
+        let mut cursor = job.cursor("next", 0).await?;
+        for number in 0..10 {
+            events.step(&job, format!("{name}{number}"), "!go").await?;
+            cursor.save(number).await?;
+        }
+        Ok(())
+    });
+    let Running(stop, stopped) = Running::start(worker.grace(HOUR));
+    let ids = [submit(&client, job("a")).await, submit(&client, job("b").queue("blocking")).await];
+    until("both jobs run", async || events.effects().len() == 2).await;
+    stop.send(()).unwrap();
+    events.add("!go");
+    timeout(PATIENCE, stopped).await.unwrap().unwrap().unwrap();
+    for id in ids {
+        assert_eq!(client.get(id).await.unwrap().status, Status::Completed);
     }
-    until("all jobs run", async || events.effects().len() == 7).await;
-    let endless = submit(&client, job("endless")).await;
-    events.until("!endless").await;
+    assert_eq!(events.effects().len(), 20);
+}
+
+#[tokio::test]
+async fn only_running_and_nested_steps_finish_after_the_grace_period() {
+    let ((_cluster, client), events) = (start("rust-deploy"), Events::default());
+    let running = Running::start(worker(&client, &events, deployed).grace(Duration::ZERO));
+    let names = ["parallel", "async", "blocking", "nested", "spawned", "last", "impatient"];
+    let mut ids = Vec::new();
+    for name in names {
+        let queue = if name == "blocking" { name } else { "q" };
+        ids.push(submit(&client, job(name).queue(queue).kill_after(HOUR)).await);
+    }
+    until("all jobs run", async || events.effects().len() == 8).await;
+    let stepless = submit(&client, job("stepless").kill_after(HOUR)).await;
+    events.until("!stepless").await;
     let open_gates = async {
         events.add("!go");
-        until("a fast step is saved", async || saved(&client, ids[3]).await == ["parallel2"]).await;
+        until("a fast step is saved", async || saved(&client, ids[0]).await == ["parallel2"]).await;
+        events.until("!cleaned async").await;
         events.add("!slow");
     };
-    running.stop(&client, endless, open_gates).await;
-    let first = "async1 blocking1 cursor1 nested1 nested2 once1 once2 parallel1 parallel2";
+    running.stop(&client, stepless, open_gates).await;
+    let first =
+        "async1 blocking1 impatient1 last1 nested1 nested2 parallel1 parallel2 spawned1 spawned2";
     assert_eq!(events.effects().join(" "), first);
+    for (name, id) in names.into_iter().zip(&ids) {
+        events.until(&format!("!cleaned {name}")).await;
+        let expected = if name == "last" { Status::Completed } else { Status::Pending };
+        assert_eq!(client.get(*id).await.unwrap().status, expected, "{name}");
+    }
 
+    // The impatient job would not wait for its step in the next attempt either.
+    client.cancel(&[ids.pop().unwrap()]).await.unwrap();
     let _running = Running::start(worker(&client, &events, deployed));
     for id in ids {
         assert_eq!(finished(&client, id).await.status, Status::Completed);
     }
     let mut rest = events.effects();
     first.split(' ').for_each(|it| drop(rest.remove(rest.binary_search(&it.into()).unwrap())));
-    assert_eq!(rest, ["async2", "blocking2", "cursor2", "nested3", "parallel3"]);
+    assert_eq!(rest, ["async2", "blocking2", "nested3", "parallel3", "spawned3"]);
 }
 
-/// Stops a worker while a job waits for its gate. Returns the job's status and its effects.
-async fn after_deploy(name: &str, tested: Job) -> (Status, Vec<String>) {
-    let ((_cluster, client), events) = (start(name), Events::default());
-    let running = Running::start(worker(&client, &events, deployed).grace(HOUR));
-    let id = submit(&client, tested).await;
-    until("the job runs", async || events.effects().len() == 1).await;
-    let endless = submit(&client, job("endless")).await;
-    events.until("!endless").await;
-    running.stop(&client, endless, async { events.add("!go") }).await;
-    (client.get(id).await.unwrap().status, events.effects())
-}
-
-#[tokio::test]
-async fn a_job_with_an_interruption_limit_gets_the_whole_grace() {
-    let (status, effects) = after_deploy("rust-limited", job("limited").interruptions(0)).await;
-    assert_eq!(status, Status::Completed);
-    assert_eq!(effects, ["limited1", "limited2"]);
-}
-
-#[tokio::test]
-async fn a_nested_step_in_a_spawned_task_is_not_held_back() {
-    let (status, effects) = after_deploy("rust-spawned", job("spawned")).await;
-    assert_eq!(status, Status::Pending);
-    assert_eq!(effects, ["spawned1", "spawned2"]);
-}
-
-#[tokio::test]
-async fn parallel_cursor_loops_each_reach_a_save() {
-    let ((_cluster, client), events) = (start("rust-two-cursors"), Events::default());
-    let worker = worker(&client, &events, |job, name, events| async move {
-        let run = |name: &str| deployed(job.clone(), name.into(), events.clone());
-        match name.as_str() {
-            "both" => try_join!(run("endless"), run("cursor")).map(drop),
-            _ => {
-                events.add("!alone");
-                run("endless").await
-            }
-        }
+/// Runs a step in a spawned task. The step returns early once the handler has been dropped, or
+/// has learned that it is abandoned.
+async fn cut_short(job: Context, name: String, events: Events) -> Result<(), Failure> {
+    let (own_job, flag) = (job.clone(), format!("!stop {name}"));
+    let _cleanup = Cleanup(events.clone(), flag.clone());
+    let is_blocking = name == "blocking";
+    async_std::task::spawn(async move {
+        let result = events.step(&own_job, name.clone(), &flag).await;
+        events.add(&format!("!{name} saved: {}", result.is_ok()));
     });
-    let running = Running::start(worker.grace(HOUR));
-    let id = submit(&client, job("both").kill_after(HOUR)).await;
-    events.until("cursor1").await;
-    let alone = submit(&client, job("alone")).await;
-    events.until("!alone").await;
-    running.stop(&client, alone, async { events.add("!go") }).await;
-    assert_eq!(events.effects(), ["cursor1"]);
-    assert!(saved(&client, id).await.iter().any(|name| name == "next"));
-}
-
-/// Runs a step that finishes only after the attempt is abandoned.
-async fn late(job: Context, name: String, events: Events) -> Result<(), Failure> {
-    let work = || async {
-        events.add(&name);
-        match name.as_str() {
-            "notified" => drop(job.cancelled().await),
-            "stuck" => pending().await,
-            _ => events.until("!go").await,
-        }
-        Ok::<_, Failure>(())
-    };
-    if name == "beside" {
-        let notified = job.step("notified", || job.cancelled().map(|_| Ok::<_, Failure>(())));
-        try_join!(notified, job.step("late", work))?;
-    } else {
-        job.step("late", work).await?;
-    }
-    events.add("continued");
-    Ok(())
+    if is_blocking { job.cancelled().map(|_| Ok(())).await } else { pending().await }
 }
 
 #[tokio::test]
-async fn a_step_is_saved_within_kill_after_unless_it_was_notified() {
-    let ((_cluster, client), events) = (start("rust-kill-after"), Events::default());
-    let running = Running::start(worker(&client, &events, late).grace(Duration::ZERO));
+async fn a_step_that_returns_after_an_abort_is_not_saved() {
+    let ((_cluster, client), events) = (start("rust-cut-short"), Events::default());
+    let running = Running::start(worker(&client, &events, cut_short).grace(Duration::ZERO));
+    let (patient, brief) = (|name| job(name).kill_after(HOUR), Duration::from_secs(2));
     let mut ids = Vec::new();
-    for job in [job("async"), job("blocking").queue("blocking"), job("notified"), job("beside")] {
-        ids.push(submit(&client, job.kill_after(HOUR)).await);
+    for job in [
+        job("slow").kill_after(brief),
+        patient("cancelled"),
+        patient("timeout").timeout(brief),
+        patient("once").at_most_once(),
+        patient("limited").interruptions(5),
+        job("blocking").queue("blocking").kill_after(brief),
+    ] {
+        ids.push(submit(&client, job).await);
     }
-    ids.push(submit(&client, job("stuck").kill_after(Duration::from_secs(1))).await);
-    until("all jobs run", async || events.effects().len() == 5).await;
-    running.stop(&client, ids[4], async { events.add("!go") }).await;
-    for (id, count) in ids.into_iter().zip([1, 1, 0, 1, 0]) {
-        assert_eq!(saved(&client, id).await.len(), count);
+    until("all jobs run", async || events.effects().len() == ids.len()).await;
+    client.cancel(&[ids[1]]).await.unwrap();
+    assert_eq!(finished(&client, ids[2]).await.error.unwrap(), "timed out after 2s");
+    events.until("!stop cancelled").await;
+    running.stop(&client, ids[0], async {}).await;
+    for name in events.effects() {
+        events.until(&format!("!{name} saved: false")).await;
     }
-    assert_eq!(events.effects(), ["async", "beside", "blocking", "notified", "stuck"]);
-}
-
-#[tokio::test]
-async fn a_timeout_waits_for_the_running_step() {
-    let ((_cluster, client), events) = (start("rust-step-timeout"), Events::default());
-    let _running = Running::start(worker(&client, &events, late));
-    let limited = |name| job(name).timeout(Duration::from_secs(2)).kill_after(HOUR);
-    let slow = submit(&client, limited("slow")).await;
-    // This job times out later, and then ends at once.
-    finished(&client, submit(&client, limited("notified")).await).await;
-    events.add("!go");
-    assert_eq!(finished(&client, slow).await.error.unwrap(), "timed out after 2s");
-    assert_eq!(saved(&client, slow).await, ["late"]);
+    for id in ids {
+        assert!(saved(&client, id).await.is_empty());
+    }
 }
 
 /// Fails its first attempt while another step is unfinished.
@@ -330,12 +308,12 @@ async fn a_failed_attempt_waits_for_its_other_steps() {
 }
 
 #[tokio::test]
-async fn a_spawned_step_is_dropped_after_kill_after() {
+async fn an_attempt_waits_only_kill_after_for_a_spawned_step() {
     let ((_cluster, client), events) = (start("rust-stuck-step"), Events::default());
     let worker = worker(&client, &events, |job, name, events| async move {
         let own_events = events.clone();
         tokio::spawn(async move {
-            let error = late(job, name, own_events.clone()).await.unwrap_err();
+            let error = own_events.step(&job, name, "!go").await.unwrap_err();
             own_events.add(error.message());
         });
         events.until("stuck").await;
@@ -344,6 +322,7 @@ async fn a_spawned_step_is_dropped_after_kill_after() {
     let _running = Running::start(worker);
     let id = submit(&client, job("stuck").kill_after(Duration::from_secs(1))).await;
     assert_eq!(finished(&client, id).await.status, Status::Completed);
+    events.add("!go");
     events.until("the attempt has ended or was abandoned, so it runs and saves no step").await;
 }
 

@@ -229,21 +229,23 @@ fn stopping_worker_reports_interruptions_once_it_is_known_to_drain() {
 }
 
 #[test]
-fn steps_are_saved_for_kill_after_while_the_lease_holds() {
-    let mut protocol =
-        running(Runs::Handlers, vec![leased(6), assignment(7), leased(8), leased(9)]);
-    [6, 7, 8].into_iter().for_each(|fence| protocol.note_steps(Fence(fence)));
-    protocol.withdraw(Fence(6), Abandoned::Cancelled, at(10));
+fn running_steps_get_half_of_kill_after_and_cleanup_gets_the_rest() {
+    let mut protocol = running(Runs::Handlers, (6..=9).map(leased).collect());
     protocol.stop(at(10));
-    let mut saving_at = |ms| {
+    [6, 7, 8].into_iter().for_each(|fence| protocol.note_steps(Fence(fence), Steps::Running));
+    let running_at = |protocol: &mut WorkerProtocol, ms| {
         protocol.step(at(ms));
-        (6..=9).filter(|fence| protocol.may_save_steps(Fence(*fence), at(ms))).collect::<Vec<_>>()
+        protocol.running.keys().map(|fence| fence.0).collect::<Vec<_>>()
     };
-    assert_eq!(saving_at(10), [7, 8, 9]);
-    assert_eq!(saving_at(510), [7, 8], "a handler without steps has half a second");
-    assert_eq!(saving_at(2500), [8], "the worker's lease has expired");
-    assert_eq!(saving_at(5009), [8]);
-    assert_eq!(saving_at(5010), [0; 0]);
+    assert_eq!(running_at(&mut protocol, 9), [6, 7, 8, 9]);
+    assert_eq!(running_at(&mut protocol, 10), [6, 7, 8]);
+    protocol.withdraw(Fence(6), Abandoned::Cancelled, at(20));
+    protocol.note_steps(Fence(7), Steps::Idle);
+    assert_eq!(running_at(&mut protocol, 20), [8]);
+    assert_eq!(running_at(&mut protocol, 2509), [8]);
+    assert_eq!(running_at(&mut protocol, 2510), [0; 0]);
+    let ends = [7, 8, 9].map(|fence| protocol.ending[&Fence(fence)].kill_at);
+    assert_eq!(ends, [5010, 5010, 510].map(|ms| Some(at(ms))));
 }
 
 #[test]
