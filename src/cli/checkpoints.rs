@@ -26,7 +26,7 @@ use crate::tasks::block_on;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Code, Request};
 use crate::worker::proc::{await_exit, ignores_signal};
-use crate::worker::steps::{RUNNING_NAME, stopping_worker};
+use crate::worker::steps;
 
 /// Set to the attempt's fence for the command of a step, so that nested steps are recognized.
 const ENV_STEP: &str = "RAFTQ_IN_STEP";
@@ -44,8 +44,9 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         files do not follow a job to another host. Use `set -e`, so that the script stops when a \
         step fails. Put a pipeline inside COMMAND, because a saved step reads no input.\n\n\
         The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
-        unavailable, this waits. A stopping worker requeues the job before its next step. After \
-        SIGTERM, a step waits for COMMAND, and is saved only if COMMAND ignores that signal.\n\n\
+        unavailable, this waits. A stopping worker briefly delays SIGTERM for a running step. \
+        After SIGTERM, a step waits for COMMAND, and is saved only if COMMAND ignores that \
+        signal.\n\n\
         Example:\n  \
         dump=$(raftq step dump -- ./dump-to-storage)\n  \
         raftq step verify --stream -- ./verify \"$dump\"")]
@@ -111,11 +112,10 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
         return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
     }
-    attempt.wait_if_stopping();
-    // Without the name, the step gets no more time than other background processes.
-    let _is_named = rustix::thread::set_name(RUNNING_NAME).is_ok();
+    let (_, fence) = attempt.id;
+    steps::begin(fence, std::env::var(ENV_STEP).is_ok_and(|it| it == fence.to_string()));
     let started = clock::monotonic();
-    let CommandResult { code, output, output_bytes } = match run_command(args, attempt.id.1) {
+    let CommandResult { code, output, output_bytes } = match run_command(args, fence) {
         Ok(ran) => ran,
         Err(error) => {
             narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
@@ -147,7 +147,6 @@ pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Out
         }
         let value = Bytes::copy_from_slice(value.as_bytes());
         attempt.until_decided(|| client.save_cursor(attempt.id, name, value.clone()))?;
-        attempt.wait_if_stopping();
         return Ok(Exit::Ok);
     }
     let (id, fence) = attempt.id;
@@ -170,15 +169,6 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Waits for a stopping worker to end this process. Returns inside a step, which would be
-    /// repeated, and if the worker has already signalled the script, which may be cleaning up.
-    fn wait_if_stopping(&self) {
-        let is_nested = std::env::var(ENV_STEP).is_ok_and(|it| it == self.id.1.to_string());
-        if !is_nested && let Some(mut worker) = stopping_worker(self.id.1) {
-            let _is_released = io::copy(&mut worker, &mut io::sink()).is_ok();
-        }
-    }
-
     /// Waits out an outage. A request that is invalid for this job fails the job.
     fn until_decided<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
     where

@@ -35,7 +35,7 @@ use crate::worker::live_output::Live;
 use crate::worker::orphans::kernel_fault;
 use crate::worker::output_files::OutputFiles;
 use crate::worker::process_secret;
-use crate::worker::steps::StopListener;
+use crate::worker::steps;
 use crate::worker::supervisor::saved_reports;
 use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::{Action, Input, Supervisor};
@@ -235,7 +235,7 @@ impl Runner {
             sent_reserve: None,
             pending_save: None,
             saves: Arc::default(),
-            stop_listeners: Vec::new(),
+            step_waits: Vec::new(),
         };
         let (run, task) = driver.run(messages, Arc::clone(&status)).remote_handle();
         tasks::spawn(run);
@@ -328,8 +328,8 @@ struct Driver {
     pending_save: Option<JoinHandle<()>>,
     /// The number of requested writes. Only the latest of those that wait for the disk is made.
     saves: Arc<AtomicU64>,
-    /// During a shutdown, one task for each command that may end between steps.
-    stop_listeners: Vec<RemoteHandle<()>>,
+    /// During a shutdown, the tasks that wait for running steps.
+    step_waits: Vec<RemoteHandle<()>>,
 }
 
 impl Driver {
@@ -413,32 +413,26 @@ impl Driver {
         }
         let is_stop = matches!(input, Input::Stop(_));
         self.supervisor.handle_input(input, Moment::now());
-        if is_stop && self.stop_listeners.is_empty() {
-            self.hold_back_steps();
+        if is_stop && self.step_waits.is_empty() {
+            self.wait_for_steps();
         }
     }
 
-    /// Keeps the running commands from starting further steps.
-    fn hold_back_steps(&mut self) {
+    /// Lets running steps delay the `SIGTERM` of their commands.
+    fn wait_for_steps(&mut self) {
         let Some(link) = &self.link else { return };
-        for (fence, term_at) in self.supervisor.resumable() {
-            let (listener, inbox) =
-                (StopListener::bind(link.identity(), fence), self.inbox.clone());
-            let listen = async move {
-                let mut listener = listener?;
-                let idle = clock::within(term_at, listener.until_idle()).await;
-                if idle.transpose()?.is_some() {
+        for (window, fences) in self.supervisor.defer_signals() {
+            let inbox = self.inbox.clone();
+            let signal = move |fence| {
+                let inbox = inbox.clone();
+                async move {
                     deliver(&inbox, Message::Input(Input::BetweenSteps(fence))).await;
                 }
-                listener.dismiss().await
             };
-            let (run, task) = listen
-                .map(move |Err(error): io::Result<std::convert::Infallible>| {
-                    log::warn!("cannot end the attempt with fence {fence} between steps: {error}");
-                })
-                .remote_handle();
+            let (run, task) =
+                steps::wait_for_running(link.identity(), window, fences, signal).remote_handle();
             tasks::spawn(run);
-            self.stop_listeners.push(task);
+            self.step_waits.push(task);
         }
     }
 

@@ -39,6 +39,8 @@ use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::signalled_commands::Signalled;
 use crate::worker::supervisor::spawn_backoff::SpawnBackoff;
 
+pub(in crate::worker) use shutdown::StepWindow;
+
 /// The guard must have killed a command this long after the command's lease expired. The guard may
 /// be frozen, and the job is reassigned half a second after the expiry.
 const LAPSE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -66,7 +68,7 @@ pub(crate) enum Input {
     GuardGone(String),
     /// Stop with this grace period.
     Stop(Duration),
-    /// During a shutdown, this command is waiting between two steps.
+    /// During a shutdown, this command has no running step, and can start none.
     BetweenSteps(Fence),
 }
 
@@ -99,6 +101,8 @@ struct Attempt {
     kill_after_ms: Option<u64>,
     lease_ms: Option<u64>,
     may_end_between_steps: bool,
+    /// See [`Supervisor::defer_signals`].
+    awaits_steps: bool,
     /// Set once the guard has reported the command's start.
     pid: Option<u32>,
     /// If a leased command has not exited by this time, the worker kills it.
@@ -231,7 +235,9 @@ impl Supervisor {
             Input::CommandsKilled(fences) => self.commands_killed(&fences),
             Input::GuardGone(how) => self.lose_guard(&how, now),
             Input::Stop(grace) => self.stop(grace, now),
-            Input::BetweenSteps(fence) => self.end_between_steps(fence, now),
+            Input::BetweenSteps(fence) => {
+                self.attempts.entry(fence).and_modify(|attempt| attempt.awaits_steps = false);
+            }
         }
     }
 
@@ -258,7 +264,7 @@ impl Supervisor {
     pub(crate) fn wake_at(&self) -> Moment {
         let attempts = self.attempts.values().map(|attempt| match attempt.stage {
             Stage::Signalled(_, until) => Some(until),
-            Stage::Running => self.stop.map(|stop| stop.signals(attempt.kill_after()).0),
+            Stage::Running => self.stop.map(|stop| stop.term_at(attempt)),
             Stage::Ending => attempt.overdue_at,
             Stage::Pending(_) | Stage::Killed { .. } => None,
         });
@@ -377,6 +383,7 @@ impl Supervisor {
             kill_after_ms: start.setup.kill_after_ms,
             lease_ms: start.lease_ms,
             may_end_between_steps,
+            awaits_steps: false,
             pid: None,
             overdue_at: None,
             stage: Stage::Pending(Box::new(start)),
