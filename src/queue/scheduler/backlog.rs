@@ -158,7 +158,7 @@ impl<'a> Backlog<'a> {
             self.reserving.push((job, turns?));
             return Some(Choice::Reserve);
         }
-        let worker = target.worker;
+        let worker = workers.best_after_return(pool, job, &size).unwrap_or(target.worker);
         let number = workers.take(pool, worker, &size)?;
         quota.take(group);
         let overtaken = line.start(is_grouped, number, workers);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::machine::Machine;
+use crate::queue::scheduler::returns::Returns;
 use crate::types::{JobId, Millis, WorkerId};
 
 /// Maximum number of jobs that keep a turn. Half are set aside for jobs with a reservation.
@@ -20,7 +21,7 @@ pub(super) struct KeptTurn {
     pub(super) of_group: Turn,
 }
 
-/// The turns of overtaken jobs, and the workers that jobs have reserved.
+/// The turns of overtaken jobs, and the workers that jobs have reserved or must avoid.
 ///
 /// Jobs of different sizes share a line and its turns. A small job that overtakes a large one would
 /// therefore send it behind other queues and groups, which would then take its reserved room.
@@ -29,11 +30,13 @@ pub(crate) struct Memory {
     kept: BTreeMap<JobId, KeptTurn>,
     /// Each job's workers, and when they were last compared with all others.
     reserved: BTreeMap<JobId, (Millis, Vec<WorkerId>)>,
+    pub(super) returns: Returns,
 }
 
 impl Memory {
     /// Drops what no longer applies to `machine`.
     pub(super) fn expire(&mut self, machine: &Machine) {
+        self.returns.sweep(machine);
         self.reserved.retain(|_, (at, _)| machine.now().since(*at) < COMPARE_EVERY_MS);
         self.kept.retain(|id, kept| {
             machine.job(*id).is_some_and(|job| job.is_ready() && job.lane() == kept.lane)

@@ -9,6 +9,7 @@ mod points;
 mod proposed;
 mod quota;
 mod reservations;
+mod returns;
 mod round;
 mod workers;
 
@@ -48,7 +49,8 @@ enum Choice {
 /// a limit is reserved for it. A worker that has a suspect is not suitable for another one.
 ///
 /// Each job goes to the least loaded suitable worker, counting proposed assignments. Ties go to
-/// the least recently chosen worker, and then are broken by name.
+/// the least recently chosen worker, and then are broken by name. A job avoids the workers that
+/// have returned it, unless it fits on no other.
 ///
 /// A round without ready jobs or free slots costs a few index lookups. Otherwise each proposed job
 /// costs about one lookup, as does each class that a worker can accept now. Each new assignment

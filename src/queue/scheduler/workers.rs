@@ -15,6 +15,7 @@ use crate::queue::scheduler::memory::Memory;
 use crate::queue::scheduler::points::FreeRooms;
 use crate::queue::scheduler::proposed::Proposed;
 use crate::queue::scheduler::reservations::{Models, Reservation, Reservations};
+use crate::queue::scheduler::returns::Returners;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Incarnation, JobId, WorkerId};
 
@@ -223,31 +224,51 @@ impl<'a> Workers<'a> {
         if pool.unfit.iter().any(|unfit| unfit.is_within(point)) {
             return None;
         }
-        let (demand, mut too_small, mut found) = (pool.demand, Vec::new(), None);
+        let found = self.search(at, point, &Returners::new());
+        if found.is_none() {
+            let pool = self.pools.get_mut(at)?;
+            pool.unfit.retain(|unfit| !point.is_within(unfit));
+            pool.unfit.truncate(UNFIT_MAX - 1);
+            pool.unfit.push(*point);
+        }
+        found
+    }
+
+    /// If workers have returned a job, returns the least loaded other worker on which it fits now.
+    pub(super) fn best_after_return(
+        &mut self,
+        pool: usize,
+        job: JobId,
+        size: &Size,
+    ) -> Option<&'a Worker> {
+        let returners = self.memory.returns.take(self.machine.job(job)?)?;
+        let found = self.search(pool, &Point::of(size), &returners);
+        self.memory.returns.put(job, returners);
+        found
+    }
+
+    fn search(&mut self, at: usize, point: &Point, avoided: &Returners) -> Option<&'a Worker> {
+        let (demand, mut skipped, mut found) = (self.pools.get(at)?.demand, Vec::new(), None);
         while found.is_none()
             && let Some(first) = self.least_loaded(at)
         {
             let candidate = self.candidates.get(first.worker)?;
             let worker = candidate.worker;
-            if !candidate.fits(demand, point) {
+            if !avoided.is_empty() && avoided.contains(&(worker.incarnation, worker.id.clone())) {
+                skipped.extend(self.pools.get_mut(at)?.workers.pop());
+            } else if !candidate.fits(demand, point) {
                 // One small job makes every worker a candidate for the large jobs of its pool.
-                if too_small.is_empty() && !any_may_fit(self.machine, &[hash(demand, point)]) {
+                if skipped.is_empty() && !any_may_fit(self.machine, &[hash(demand, point)]) {
                     break;
                 }
-                too_small.extend(self.pools.get_mut(at)?.workers.pop());
+                skipped.extend(self.pools.get_mut(at)?.workers.pop());
             } else if self.reservations.may_exclude(candidate, demand, point) {
                 self.reservations.decide(&mut self.candidates, self.memory, Some(worker));
             } else {
                 found = Some(worker);
             }
         }
-        let pool = self.pools.get_mut(at)?;
-        pool.workers.extend(too_small);
-        if found.is_none() {
-            pool.unfit.retain(|unfit| !point.is_within(unfit));
-            pool.unfit.truncate(UNFIT_MAX - 1);
-            pool.unfit.push(*point);
-        }
+        self.pools.get_mut(at)?.workers.extend(skipped);
         found
     }
 

@@ -6,6 +6,7 @@ pub(super) mod groups;
 mod last_slot;
 mod queues;
 mod resources;
+mod returns;
 mod scheduling;
 mod selections;
 mod size_properties;

@@ -1,0 +1,110 @@
+//! Remembers which workers have returned a job, so that the job reaches a worker with other code.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use crate::queue::apply::retries::RELEASED_PREFIX;
+use crate::queue::job::Job;
+use crate::queue::job_extra::PAST_ERROR_BYTES_MAX;
+use crate::queue::machine::Machine;
+use crate::types::{Incarnation, JobId, WorkerId};
+
+/// Maximum number of remembered returns, over all jobs.
+const RETURNS_MAX: usize = 1 << 15;
+
+/// How many jobs each round checks for having finished.
+const SWEPT_PER_ROUND: usize = 4;
+
+/// How the task libraries of all releases say that they leave a job to another worker.
+const PHRASES: [&str; 6] = [
+    "this worker does not ",
+    "waiting for another version",
+    "the job needs version ",
+    "the job belongs to another application",
+    "cannot start a process for the task",
+    "its worker did not start it",
+];
+
+/// The workers that have returned a job. After a restart, a worker may have other code.
+pub(super) type Returners = BTreeSet<(Incarnation, WorkerId)>;
+
+#[derive(Debug, Default)]
+pub(super) struct Returns {
+    jobs: BTreeMap<JobId, Returners>,
+    /// The total size of the sets.
+    count: usize,
+    /// The job that was last checked for having finished.
+    swept: Option<JobId>,
+}
+
+impl Returns {
+    /// Takes the workers that have returned a job, including that of its last attempt.
+    pub(super) fn take(&mut self, job: &Job) -> Option<Returners> {
+        let run = job.run.as_ref()?;
+        let mut workers = self.remove(job.id);
+        if was_returned(job) {
+            workers.get_or_insert_default().insert((run.incarnation, run.worker.clone()));
+        }
+        workers
+    }
+
+    /// Stores the result of [`Returns::take`]. If there is no room, the jobs with the highest ids
+    /// are forgotten, so that the others still get through all workers.
+    pub(super) fn put(&mut self, job: JobId, workers: Returners) {
+        self.count += workers.len();
+        self.jobs.insert(job, workers);
+        while self.count > RETURNS_MAX
+            && let Some((_, workers)) = self.jobs.pop_last()
+        {
+            self.count -= workers.len();
+        }
+    }
+
+    /// Forgets some of the jobs that have finished.
+    pub(super) fn sweep(&mut self, machine: &Machine) {
+        for _ in 0..SWEPT_PER_ROUND.min(self.jobs.len()) {
+            let after = self.swept.map_or(Bound::Unbounded, Bound::Excluded);
+            self.swept = self.jobs.range((after, Bound::Unbounded)).next().map(|(id, _)| *id);
+            if let Some(id) = self.swept
+                && machine.job(id).is_none_or(|job| job.status.is_final())
+            {
+                self.remove(id);
+            }
+        }
+    }
+
+    fn remove(&mut self, job: JobId) -> Option<Returners> {
+        self.jobs.remove(&job).inspect(|workers| self.count -= workers.len())
+    }
+}
+
+/// Returns whether a job's last attempt was a return. A wrong `true` only changes a preference.
+fn was_returned(job: &Job) -> bool {
+    let Some(extra) = &job.extra else { return false };
+    let Some(error) = extra.past.back().map(|last| &last.error) else { return false };
+    // Python puts its phrase last, where the history may have cut it off.
+    let may_be_cut = error.len() + size_of::<char>() > PAST_ERROR_BYTES_MAX;
+    // A job that runs at most once is returned as unstarted, and any other by a free delay.
+    (extra.put_off > 0 || error.starts_with(RELEASED_PREFIX))
+        && (may_be_cut || PHRASES.iter().any(|phrase| error.contains(phrase)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::queue::tests::builders::worker;
+
+    #[test]
+    fn memory_is_bounded_and_forgets_jobs_that_are_gone() {
+        let (mut returns, name) = (Returns::default(), worker("w"));
+        let half: Returners =
+            (0..).map(|it| (Incarnation(it), name.clone())).take(RETURNS_MAX / 2).collect();
+        for number in [3, 1, 2, 4] {
+            returns.put(JobId([number; 16]), half.clone());
+        }
+        assert!(returns.jobs.keys().eq(&[JobId([1; 16]), JobId([2; 16])]));
+        assert_eq!(returns.count, RETURNS_MAX);
+        returns.sweep(&Machine::new());
+        assert_eq!((returns.jobs.len(), returns.count), (0, 0));
+    }
+}
