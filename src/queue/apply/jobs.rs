@@ -14,6 +14,7 @@ use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints;
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::results::split_output;
+use crate::queue::apply::retries::UNSTARTED;
 use crate::queue::job;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::job_extra::Extra;
@@ -293,7 +294,7 @@ impl Machine {
         if current && is_open && next.is_release() {
             events.extend(withdrawn(job));
             if next == NextStep::Unstarted {
-                self.requeue(update.job, Some("it had not started"), None);
+                self.requeue(update.job, Some(UNSTARTED), None);
             } else {
                 self.wait_again(update.job, update.verdict.error.as_deref(), events);
                 self.keep_late_report(update);

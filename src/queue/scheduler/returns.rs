@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::queue::apply::retries::RELEASED_PREFIX;
+use crate::queue::apply::retries::UNSTARTED;
 use crate::queue::job::Job;
 use crate::queue::job_extra::PAST_ERROR_BYTES_MAX;
 use crate::queue::machine::Machine;
@@ -16,13 +16,12 @@ const RETURNS_MAX: usize = 1 << 15;
 const SWEPT_PER_ROUND: usize = 4;
 
 /// How the task libraries of all releases say that they leave a job to another worker.
-const PHRASES: [&str; 6] = [
+const PHRASES: [&str; 5] = [
     "this worker does not ",
     "waiting for another version",
     "the job needs version ",
     "the job belongs to another application",
     "cannot start a process for the task",
-    "its worker did not start it",
 ];
 
 /// The workers that have returned a job. After a restart, a worker may have other code.
@@ -82,11 +81,13 @@ impl Returns {
 fn was_returned(job: &Job) -> bool {
     let Some(extra) = &job.extra else { return false };
     let Some(error) = extra.past.back().map(|last| &last.error) else { return false };
+    // A delay would fail such a job, so it is returned as unstarted.
+    if job.options().is_at_most_once() {
+        return error.ends_with(UNSTARTED);
+    }
     // Python puts its phrase last, where the history may have cut it off.
     let may_be_cut = error.len() + size_of::<char>() > PAST_ERROR_BYTES_MAX;
-    // A job that runs at most once is returned as unstarted, and any other by a free delay.
-    (extra.put_off > 0 || error.starts_with(RELEASED_PREFIX))
-        && (may_be_cut || PHRASES.iter().any(|phrase| error.contains(phrase)))
+    extra.put_off > 0 && (may_be_cut || PHRASES.iter().any(|phrase| error.contains(phrase)))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
@@ -54,7 +55,11 @@ fn only_a_return_avoids_its_worker() {
         ("its worker was stopped", NextStep::Interrupted, "old0"),
     ] {
         let mut fleet = with_canary(1, 8);
-        let job = fleet.submit("q", Options { retries: 1, backoff_ms: 0, ..Options::default() });
+        let at_most_once = next == NextStep::Unstarted;
+        let setup = Setup { at_most_once, ..Setup::default() }.shared();
+        let retries = u32::from(!at_most_once);
+        let job =
+            fleet.submit("q", Options { retries, setup, backoff_ms: 0, ..Options::default() });
         let workers = [(); 2].map(|()| attempt(&mut fleet, job, error, next));
         assert_eq!(workers, ["old0", expected], "{error}");
     }
