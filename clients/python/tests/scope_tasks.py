@@ -207,6 +207,34 @@ async def leaves_a_step(path: Path) -> None:
     await asyncio.wait([step], timeout=0.05)
 
 
+async def hedges(path: Path, seconds: float = 0) -> str:
+    """Returns while a step runs."""
+    job = raftq.current()
+
+    async def slow() -> None:
+        await asyncio.to_thread(until, lambda: job._has_returned, "the return")
+        await job.astep("nested", asyncio.sleep, 0)  # The worker has then heard of the return.
+        note(path, "left")
+        await (asyncio.sleep(seconds) if seconds else await_file(path, ".go"))
+
+    await job.acursor("read", 0)  # In a retry, the step then starts at once.
+    await asyncio.wait([asyncio.ensure_future(job.astep("slow", slow))], timeout=0)
+    return "done"
+
+
+async def gives_up_on_a_step(path: Path) -> None:
+    """Takes a step that the shutdown holds back for a slow one."""
+    job, gave_up = raftq.current(), asyncio.Event()
+    running = asyncio.ensure_future(job.astep("running", gave_up.wait))
+    await asyncio.sleep(0)
+    note(path, "started")
+    await asyncio.to_thread(until, job._is_stopping, "the end of the grace period")
+    with contextlib.suppress(asyncio.TimeoutError):
+        await asyncio.wait_for(job.astep("held", asyncio.sleep, 0), 0.01)
+    gave_up.set()
+    await running
+
+
 def effect(path: Path, number: int) -> None:
     note(path, number)
     if number == 1:
@@ -503,6 +531,8 @@ DECLINED = everywhere(is_declined_late, fails_late_in_a_group, retries=3)
 DECLINED += everywhere(has_a_late_key_error, retries=3, retry_on=OSError)
 STOPPED_LATE = everywhere(is_postponed_late, is_cancelled_late, retries=1, retry_on=OSError)
 LEAVING = everywhere(leaves_a_step, kill_after="100ms")
+HEDGING = everywhere(hedges)
+GIVING_UP = everywhere(gives_up_on_a_step)
 RESUMING = everywhere(in_steps, in_asteps, nested)
 LOOPING = [app.task(with_cursor), app.task(with_acursor)]
 TRANSACTING = everywhere(in_a_transaction)

@@ -130,6 +130,11 @@ class InCluster(Everywhere, ClusterCase):
         jobs = [task.options(**options).submit(self.new_path()) for task in tasks.SCANNING]
         self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["whole"] * len(jobs))
 
+    def test_a_task_that_has_returned_does_not_time_out(self):
+        options = {"timeout": "500ms", "retries": 5}  # A stall can time out any attempt.
+        jobs = [task.options(**options).submit(self.new_path(), 0.6) for task in tasks.HEDGING]
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["done"] * 2)
+
     def test_every_kind_of_task_cleans_up(self):
         for task, path, job in self.start(tasks.CLEANING, "started"):
             job.cancel()
@@ -218,6 +223,16 @@ class Workers(ClusterCase):
         for task, path, job in started:
             job.result(DEADLINE_S)
             self.assertEqual((job.info().attempt, words(path)), (1, ["0", "1", "2"]), task.name)
+
+    def test_a_result_counts_unless_the_shutdown_has_caused_it(self):
+        old = self.worker("results", "--grace=0")
+        returned = self.start(tasks.HEDGING, "left", kill_after="5m", at_most_once=True)
+        held = self.start(tasks.GIVING_UP, "started", kill_after="5m")
+        old.terminate()
+        until(lambda: all(job.status != "running" for _, _, job in held), "the aborts")
+        self.finish(old, returned)
+        statuses = [job.status for _, _, job in returned + held]
+        self.assertEqual(statuses, ["completed"] * 2 + ["pending"] * 2)
 
     def test_a_long_step_is_aborted_after_half_of_kill_after(self):
         old = self.worker("hasty", "--grace=0")

@@ -205,6 +205,7 @@ class Job:
         self._log: Callable[[], bytes] = bytes  # the log so far, for a report that precedes the handler's return
         self._kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before such a report
         self._steps_end = -math.inf  # until when a step of the task library counts as running
+        self._has_outcome = False  # whether its task has ended in time, and only waits for steps
         self._incarnation = worker._incarnation
 
     def cancelled(self) -> bool:
@@ -226,6 +227,15 @@ class Job:
     def _note_steps(self, is_running: bool) -> None:
         """Notes whether a step is running. After the last one, the handler has a moment to return its result."""
         self._steps_end = math.inf if is_running else clock() + 2 * TURN_SECONDS
+
+    def _keep_outcome(self) -> None:
+        """Keeps the timeout and the end of the grace period out of the wait for steps that outlive their task. The wait
+        ends after `kill_after`, so before the cluster's own deadline."""
+        with self._worker._changed:
+            if not self.cancelled() and clock() < self._worker._stop_at:
+                self._has_outcome = True
+                self._times_out = max(self._times_out, clock() + self._kill_after + 1.0)
+                self._worker._show_timeouts()
 
     def _is_overdue(self) -> bool:
         """Whether a cancelled attempt has no time left: it is about to be reported, or its lease is over."""
@@ -915,10 +925,11 @@ class Worker:
         """Cancels the handlers that are not in a step. A step gets half of `kill_after`, and the cleanup the rest."""
         spared = set()
         for job in self._running.values():
-            if job._is_stopping() and job._times_out > self._stop_at:
+            if (job._has_outcome or job._is_stopping()) and job._times_out > self._stop_at:
                 due = self._stop_at + job._kill_after
                 # A timeout during this wait has cancelled the handler, which is cleaning up.
-                if now < (due if now >= job._times_out else min(job._steps_end, due - job._kill_after / 2)):
+                is_ending = job._has_outcome or now >= job._times_out
+                if now < (due if is_ending else min(job._steps_end, due - job._kill_after / 2)):
                     job._due = due
                     spared.add(job)
         self._interrupt_all(spared)

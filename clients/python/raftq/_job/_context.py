@@ -84,6 +84,8 @@ class Context:
     """Set while an async task's own coroutine runs."""
     _note_steps: Callable[[bool], object] = field(default=bool, repr=False, compare=False)
     """Tells the worker whether a step is running."""
+    _keep_outcome: Callable[[], object] = field(default=bool, repr=False, compare=False)
+    """Tells the worker that the task has ended, and that only its steps are running."""
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -167,6 +169,7 @@ class Context:
             _is_stopping=bool,
             _is_overdue=bool,
             _note_steps=bool,
+            _keep_outcome=bool,
             _report_progress=_ignore_progress,
             _timeout_error=_no_timeout,
             _store=NoStore(),

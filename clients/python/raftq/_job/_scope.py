@@ -54,6 +54,7 @@ class Scope:
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._is_closed = False
+        self._has_held_step = False
 
     def is_abandoned(self) -> bool:
         """Whether the caller is in a step that the attempt no longer waits for."""
@@ -111,10 +112,17 @@ class Scope:
         Returns the number of steps that are still running."""
         context = self._context
         deadline = time.monotonic() + context._kill_after
+        if self._has_calls() and not self._is_closed:
+            context._keep_outcome()
         with self._lock:
+            # The task may have taken the held step for a slow one, so its outcome must not count.
+            while self._has_held_step and not context._is_cancelled():
+                self._changed.wait(CANCEL_CHECK_S)
             while self._has_calls() and time.monotonic() < deadline:
                 if self._is_closed or context._is_overdue():
                     break
+                if context._is_stopping() and not context._is_cancelled():
+                    deadline = min(deadline, time.monotonic() + context._kill_after / 2)
                 self._changed.wait(CANCEL_CHECK_S)
             self._is_closed = True
             for run in self._runs:
@@ -138,6 +146,7 @@ class Scope:
                 return run
             if is_first:
                 context._note_steps(False)
+            self._has_held_step = True
             return None
 
     def _has_steps(self) -> bool:

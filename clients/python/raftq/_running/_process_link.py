@@ -62,6 +62,9 @@ class Link:
     def note_steps(self, is_running: bool) -> None:
         self._send("steps", is_running)
 
+    def keep_outcome(self) -> None:
+        self._send("ended", None)
+
     def read(self) -> list[Map]:
         return list(self._call(None))
 

@@ -256,6 +256,8 @@ class _Child:
                 self._is_in_step = value
                 if self._was_stopped:
                     context._note_steps(value)
+            elif kind == "ended":
+                context._keep_outcome()
             elif kind == "memory":
                 self.memory_bytes = value
             elif kind == "unfinished":
@@ -395,7 +397,7 @@ def _run_job(
     if task is None:
         return Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
     context._store = link = Link(connection, is_new)
-    context._report_progress = link.progress
+    context._report_progress, context._keep_outcome = link.progress, link.keep_outcome
     context._is_stopping, context._note_steps = stopping.is_set, link.note_steps
     context._is_cancelled, context._timeout_error = cancelled.is_set, cancelled.text
     with attempt_scope():

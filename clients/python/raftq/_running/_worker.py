@@ -170,6 +170,7 @@ class TaskWorker:
             _is_stopping=job._is_stopping,
             _is_overdue=job._is_overdue,
             _note_steps=job._note_steps,
+            _keep_outcome=job._keep_outcome,
         )
         try:
             outcome, error = self._attempt(job, context, job_log)
