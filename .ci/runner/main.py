@@ -51,7 +51,6 @@ def set_environment(target: Path) -> None:
     os.environ.update(
         CARGO_TARGET_DIR=str(target),
         TOOLS=str(own),
-        DEBUG_BINARY=str(target / "debug/raftq"),
         RELEASE_BINARY=str(target / "release/raftq"),
         NEMESIS=str(target / "debug/examples/nemesis"),
         PATH=os.pathsep.join([*map(str, directories), os.environ["PATH"], "/usr/sbin", "/sbin"]),

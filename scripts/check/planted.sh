@@ -11,11 +11,11 @@
 #
 #   SEEDS=120    seeds the simulator may take for a bug
 #   MINUTES=2    simulated minutes a seed
-#   PROFILE=dev  what cargo builds; release-test is slower to build, and searches faster
+#   PROFILE=release-test  what cargo builds; dev builds faster, which suits a single bug
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 seeds_max=${SEEDS:-120} minutes=${MINUTES:-2}
-target=${CARGO_TARGET_DIR:-target} profile=${PROFILE:-dev}
+target=${CARGO_TARGET_DIR:-target} profile=${PROFILE:-release-test}
 logs=$target/planted
 known=scripts/check/planted_seeds.txt update=
 if [ "${1:-}" = --update ]; then update=1 && shift; fi

@@ -86,7 +86,7 @@ use crate::cli::progress_and_result::{ProgressArgs, ResultOptions};
 use crate::cli::queues::QueueOptions;
 use crate::cli::service::ServiceVerb;
 use crate::cli::show::ShowArgs;
-use crate::cli::sim::SimArgs;
+use crate::cli::sim::SimOptions;
 use crate::cli::status::StatusArgs;
 use crate::cli::submit::placement::SubmitOptions;
 use crate::cli::support::addresses::Target;
@@ -257,7 +257,7 @@ enum MainCommand {
     /// Benchmark a cluster against a minimal baseline.
     Bench(BenchArgs),
     /// Simulate clusters under faults and check their guarantees.
-    Sim(SimArgs),
+    Sim(SimOptions),
     /// Run one node for development, or for the duration of a command.
     Dev(DevArgs),
     #[command(flatten)]
@@ -333,7 +333,7 @@ fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {
             service::run(verb, CommandLine::command(), || target(cli), cli.global.timeout, json)
         }
         MainCommand::Show(args) => show::run(args, &session()?, out),
-        MainCommand::Sim(args) => sim::run(args, json, out),
+        MainCommand::Sim(args) => sim::execute(args, json, out),
         MainCommand::Status(args) => status::run(args, &session()?, out),
         MainCommand::Submit(SubmitOptions { args, placement, here, array }) => {
             let args = &submit::here::apply_if(*here, args)?;

@@ -15,6 +15,7 @@ use crate::clock;
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::faults::Groups;
 use crate::sim::runner::{self, Setup};
+use crate::sim::trials;
 use crate::sim::world::{NODES_MAX, Report};
 
 const EXAMPLES: &str = "\
@@ -92,6 +93,17 @@ pub struct SimArgs {
     pub bug: Option<String>,
 }
 
+/// Options of `sim`, including those that the released struct has no field for.
+#[derive(Clone, Debug, Args)]
+pub(super) struct SimOptions {
+    #[command(flatten)]
+    args: SimArgs,
+
+    /// Run a fixed workload of raftq's own tests.
+    #[arg(long, value_name = "NAME", hide = true)]
+    trial: Option<String>,
+}
+
 impl SimArgs {
     fn groups(&self) -> Groups {
         let has = |kind| self.faults.contains(&Kind::All) || self.faults.contains(&kind);
@@ -155,6 +167,18 @@ fn install_panic_hook() {
     }));
 }
 
+pub(super) fn execute(
+    SimOptions { args, trial }: &SimOptions,
+    json: bool,
+    out: &mut Out,
+) -> Outcome {
+    let Some(name) = trial else { return run(args, json, out) };
+    trials::run(name, args.seed, args.minutes)
+        .ok_or_else(|| Failure::usage(format!("unknown trial {name}")))?
+        .map_err(Failure::other)?;
+    Ok(Exit::Ok)
+}
+
 pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     #[cfg(debug_assertions)]
     if let Some(name) = &args.bug {
@@ -192,7 +216,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 32] {
+fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 33] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -213,6 +237,7 @@ fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 32] {
         ("operations_checked", report.operations),
         ("cron_slots_fired", report.slots),
         ("changes_watched", report.watched),
+        ("attempts_reported", report.reports),
         ("commands_reported", report.commands),
         ("past_reads_repeated", report.reread),
         ("leases_grown", leases.grown),

@@ -21,6 +21,7 @@ mod scenarios;
 mod settings;
 pub mod shrink;
 mod submitter;
+pub(crate) mod trials;
 pub mod violation;
 pub mod world;
 

@@ -182,7 +182,7 @@ pub struct World {
     pub(super) faults: Vec<Fault>,
     /// The length of each round's fault phase, in ms.
     rounds: Vec<u64>,
-    round: usize,
+    pub(super) round: usize,
     round_began: u64,
     pub(super) healed_at: Option<u64>,
     pub(super) actors: Actors,
@@ -194,7 +194,7 @@ pub struct World {
     pub(super) cron_patience: CronPatience,
     pub(super) expiries: ExpiryWatch,
     /// A third of the worlds have long attempts, and disconnect their workers.
-    has_long_attempts: bool,
+    pub(super) has_long_attempts: bool,
     /// The last time at which the healed world's leader had a detached attempt.
     detached_at: u64,
     pub(super) report: Report,
@@ -732,74 +732,4 @@ impl World {
 /// Returns a node's index in the list of nodes.
 pub(super) fn place(id: NodeId) -> usize {
     usize::try_from(id.0).unwrap_or_default().wrapping_sub(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_lease_workload_reaches_every_case() {
-        let plan = |seed| Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
-        let mut counts = LeaseCounts::default();
-        let worlds = (0..200).map(|seed| World::new(plan(seed)));
-        for mut world in worlds.filter(|world| world.has_long_attempts) {
-            while world.round == 0 && world.step().unwrap() {}
-            counts.add(world.lease_counts());
-            let LeaseCounts {
-                grown,
-                detached,
-                adopted,
-                expired,
-                forgotten,
-                started_at_most_once,
-                ..
-            } = counts;
-            if ![grown, detached, adopted, expired, forgotten, started_at_most_once].contains(&0) {
-                return;
-            }
-        }
-        panic!("some cases were never reached: {counts:?}");
-    }
-
-    #[test]
-    fn bulk_operations_are_compared_and_releases_checked_under_faults() {
-        let mut counts = LeaseCounts::default();
-        for seed in 0..20 {
-            let mut world = World::new(Plan { seed, nodes: 3, groups: Groups::ALL, only: None });
-            while world.round == 0 && world.step().unwrap() {}
-            counts.add(world.lease_counts());
-            if counts.bulk_comparisons > 0 && counts.releases_checked > 0 {
-                return;
-            }
-        }
-        panic!("a check never ran: {counts:?}");
-    }
-
-    #[test]
-    fn the_token_workload_reaches_every_case() {
-        let plan = |seed| Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
-        let mut reached = [false; 7];
-        for mut world in (0..60).map(|seed| World::new(plan(seed))) {
-            while let Some(Access { user, checker, .. }) = &world.access {
-                let counts = [
-                    user.coverage.direct_writes,
-                    user.coverage.forwarded_writes,
-                    user.coverage.revocations,
-                    user.coverage.rejected_as_revoked,
-                    user.coverage.rejected_out_of_scope,
-                    checker.signed_submits,
-                    checker.isolated_checks,
-                ];
-                reached.iter_mut().zip(counts).for_each(|(case, count)| *case |= count > 0);
-                if !reached.contains(&false) {
-                    return;
-                }
-                if !world.step().unwrap() {
-                    break;
-                }
-            }
-        }
-        panic!("some cases were never reached: {reached:?}");
-    }
 }

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use serde_json::Value;
 
 use crate::exclusive;
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{self, Cluster, scratch, until};
 use crate::support::ports::free_addr;
 use crate::support::repeat::repeat;
@@ -17,7 +18,7 @@ fn raftq(args: &[&str]) -> Output {
 
 /// Runs the program with benchmark seconds of this many milliseconds.
 fn with_seconds_of(second_ms: u32, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut command = Command::new(raftq_binary());
     command.args(args).env("RAFTQ_TEST_BENCH_SECOND_MS", second_ms.to_string()).output().unwrap()
 }
 
@@ -145,7 +146,7 @@ struct Bench {
 impl Bench {
     fn start(dir: &Path, args: &[&str]) -> Self {
         let said = dir.join(format!("{}.said", args[0]));
-        let child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+        let child = Command::new(raftq_binary())
             .arg("bench")
             .args(args)
             .stdout(Stdio::null())
@@ -332,8 +333,7 @@ fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
     assert_ne!(left(&cluster), "");
     assert!(said.contains("Left behind"), "{said}");
     let advice = said.lines().find(|line| line.contains("xargs")).unwrap();
-    let program =
-        format!("raftq() {{ {} \"$@\"; }}; ", harness::quoted(env!("CARGO_BIN_EXE_raftq")));
+    let program = format!("raftq() {{ {} \"$@\"; }}; ", harness::quoted(raftq_binary()));
     // The node only now processes the submits that it received while it was frozen.
     until("nothing is left", || {
         let done = Command::new("sh").args(["-c", &format!("{program}{advice}")]).output().unwrap();

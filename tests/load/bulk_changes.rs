@@ -16,6 +16,7 @@ use raftq::{CallOptions, Code, JobId, Status, Worker};
 use serde_json::{Value, json};
 
 use crate::exclusive;
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::repeat::repeat;
 
@@ -80,7 +81,7 @@ fn through_leader_kill(
         }
     };
 
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut command = Command::new(raftq_binary());
     command.args(["--addrs", &cluster.addrs(), "--timeout", "60s"]).args(args);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("raftq");
     let (_, started) = await_change(GROUPS, &leader_addr);

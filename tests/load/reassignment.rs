@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use crate::exclusive;
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 use crate::support::repeat::repeat;
 use crate::support::service::Running;
@@ -70,7 +71,7 @@ fn reassign_fifty_jobs() -> Result<(), String> {
 fn start_worker(cluster: &Cluster, name: &str) -> Running {
     let log = File::options().create(true).append(true).open(cluster.dir().join("workers.log"));
     let script = "echo $$ > pids/$RAFTQ_JOB_ID.$RAFTQ_ATTEMPT; exec sleep 600";
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut command = Command::new(raftq_binary());
     command.args(["--addrs", &cluster.addrs(), "worker", "--queue", "q", "--name", name]);
     command.args(["--slots", &JOBS.to_string(), "--exec", "sh", "-c", script]);
     command.current_dir(cluster.dir()).stdin(Stdio::null()).stdout(Stdio::null());

@@ -25,6 +25,5 @@ mod memory;
 mod payloads;
 mod raft;
 mod replica;
-mod simulation;
 mod storage;
 mod wire;

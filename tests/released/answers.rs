@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 use crate::support::released::text;
 
@@ -23,7 +24,7 @@ fn fill(cluster: &Cluster) -> [String; 4] {
     let failing = ["submit", "--retries", "1", "--backoff", "0ms", "--", "sh", "-c", "exit 7"];
     let failed = ok(&failing);
     let command = r#""$0" progress 40 half; echo done"#;
-    let done = ok(&["submit", "--", "sh", "-c", command, env!("CARGO_BIN_EXE_raftq")]);
+    let done = ok(&["submit", "--", "sh", "-c", command, raftq_binary()]);
     let wait = |id| cluster.raftq(&["wait", id]);
     assert!(wait(&done).status.success() && wait(&failed).status.code() == Some(8));
     let letter =

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use raftq::cli::args::Cli;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::Cluster;
 use crate::support::released::{path, text};
 
@@ -97,7 +98,7 @@ fn script_around_the_command_line_of_43d448b_runs() {
     let dir = cluster.dir().join("its own");
     std::fs::create_dir(&dir).unwrap();
     let mut sh = std::process::Command::new("sh");
-    let script = sh.arg(path("program.sh")).arg(env!("CARGO_BIN_EXE_raftq")).arg(dir);
+    let script = sh.arg(path("program.sh")).arg(raftq_binary()).arg(dir);
     let output = script.env("RAFTQ_ADDRS", cluster.addrs()).output().unwrap();
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && output.stdout == b"all is well\n", "{told}");

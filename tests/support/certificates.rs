@@ -14,6 +14,7 @@ use rcgen::{
 };
 
 use super::harness::{Cluster, scratch};
+use crate::support::binary::raftq_binary;
 
 pub const HOUR: i64 = 3600;
 pub const DAY: i64 = 24 * HOUR;
@@ -169,7 +170,7 @@ impl Folder {
     /// Runs the program in this directory; `line` is split at spaces.
     pub fn raftq(&self, line: &str) -> Output {
         let mut timeout = command("timeout", &self.0.join("settings"));
-        timeout.args(["30", env!("CARGO_BIN_EXE_raftq")]).args(line.split(' '));
+        timeout.args(["30", raftq_binary()]).args(line.split(' '));
         timeout.current_dir(&self.0).output().unwrap()
     }
 }

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::net_client::end_input_after_stall;
 use super::ports::free_addr;
+use crate::support::binary::raftq_binary;
 
 /// How long a condition may take before a test says that it never came.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -242,7 +243,7 @@ impl Cluster {
 
     /// Returns the command that starts a node, without `--id` and `--peers`.
     pub fn bare_command(&self, id: usize) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut command = Command::new(raftq_binary());
         command
             .args(["node", "--listen", self.addr(id), "--data"])
             .arg(self.data(id))
@@ -332,7 +333,7 @@ impl Cluster {
 
     /// Runs the command line with something on its standard input.
     pub fn raftq_in(&self, args: &[&str], input: &[u8]) -> Output {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+        let mut child = Command::new(raftq_binary())
             .args(args)
             .env("RAFTQ_ADDRS", self.addrs())
             .env("XDG_CONFIG_HOME", self.settings())
@@ -480,7 +481,7 @@ pub fn quoted(text: &str) -> String {
 
 /// Returns a `PATH` in which `raftq` is the binary under test.
 pub fn path_with_raftq() -> String {
-    let dir = Path::new(env!("CARGO_BIN_EXE_raftq")).parent().expect("a directory");
+    let dir = Path::new(raftq_binary()).parent().expect("a directory");
     format!("{}:{}", dir.display(), std::env::var("PATH").unwrap_or_default())
 }
 

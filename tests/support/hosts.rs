@@ -11,6 +11,7 @@ use std::process::{Command, Output, Stdio};
 use super::certificates::{Folder, Process, command, exits, put, read};
 use super::harness::{until, write_executable};
 use super::ports::free_addr;
+use crate::support::binary::raftq_binary;
 
 pub const NODE_HOSTS: [&str; 3] = ["queue-a", "queue-b", "queue-c"];
 pub const WORKER_HOST: &str = "worker-a";
@@ -64,7 +65,7 @@ impl Hosts {
         let ssh = folder.0.join("bin/ssh");
         fs::create_dir(folder.0.join("bin")).unwrap();
         write_executable(&ssh, SSH);
-        symlink(env!("CARGO_BIN_EXE_raftq"), folder.0.join("bin/raftq")).unwrap();
+        symlink(raftq_binary(), folder.0.join("bin/raftq")).unwrap();
         for host in NODE_HOSTS.into_iter().chain([WORKER_HOST]) {
             fs::create_dir(folder.0.join(host)).unwrap();
         }

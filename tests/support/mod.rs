@@ -11,6 +11,7 @@
     reason = "test helpers, not a library"
 )]
 
+pub mod binary;
 pub mod certificates;
 pub mod gate;
 pub mod harness;

@@ -9,6 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::harness::{PATIENCE, scratch, until};
+use crate::support::binary::raftq_binary;
 
 /// A minimal valid config file.
 pub const NODE: &str = "id = 1\nlisten = '127.0.0.1:1'\npeers = ['1=127.0.0.1:1']\ndata = 'dätä'\n";
@@ -24,7 +25,7 @@ impl Folder {
     }
 
     pub fn raftq(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut command = Command::new(raftq_binary());
         command.args(line.split(' ')).current_dir(&self.0);
         command.env("XDG_CONFIG_HOME", &self.0).env_remove("RAFTQ_ADDRS");
         command

@@ -1,4 +1,4 @@
-//! `.cargo/test-runner` hides the developer's cluster and settings from the tests.
+//! `.cargo/test-runner` builds the binary under test, and hides the developer's cluster and settings.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -87,4 +87,39 @@ fn tests_find_no_cluster_and_no_token() {
     while node.accept().is_ok() {}
     stderr("program", list, &[]);
     assert!(node.accept().is_ok());
+}
+
+#[test]
+fn tests_start_only_after_the_release_build_has_succeeded() {
+    let folder = Folder::new("release-build");
+    fs::create_dir_all(folder.0.join("debug/deps")).unwrap();
+    let cargo = folder.0.join("cargo");
+    let start = |binary: &str, profile, build: &str| {
+        write_executable(&cargo, &format!("#!/bin/sh\n{build}\n"));
+        let variables = [
+            ("CARGO", cargo.to_str().unwrap()),
+            ("CARGO_PKG_NAME", "raftq"),
+            ("RAFTQ_TEST_PROFILE", profile),
+            ("TESTED_RAFTQ", "stale"),
+        ];
+        let name = format!("debug/deps/{binary}-0123456789abcdef");
+        // Only `load` has no test that matches the filter.
+        let test = r#"case $0$1 in
+            */load-*--list) ;;
+            *--list) echo "name: test" ;;
+            *) printf %s "${TESTED_RAFTQ-own}" ;;
+        esac"#;
+        let output = run(&folder, &name, test, &variables);
+        let is_announced = output.stderr.starts_with(b"Building ");
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap(), is_announced)
+    };
+    let release = format!("{}/release/raftq", folder.0.canonicalize().unwrap().display());
+    let nothing_to_do = r#"test -z "$CARGO_PKG_NAME" && echo Finished"#;
+    assert_eq!(start("system", "", nothing_to_do), (0, release.clone(), false));
+    assert_eq!(start("system", "", "echo Compiling >&2"), (0, release, true));
+    assert_eq!(start("system", "", "echo error; exit 101"), (101, String::new(), true));
+    assert_eq!(start("system", "dev", "exit 101"), (0, "own".into(), false));
+    assert_eq!(start("system", "debug", "true"), (2, String::new(), false));
+    assert_eq!(start("load", "", "exit 101"), (0, "own".into(), false));
+    assert_eq!(start("logic", "", "exit 101"), (0, "own".into(), false));
 }

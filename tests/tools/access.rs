@@ -8,6 +8,7 @@ use raftq::wire::hello::{Hello, PeerHello, Role};
 use raftq::wire::message::Code;
 
 use crate::needs::{CURL, NET_NAMESPACE, ROOT, SETPRIV, Test, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{self, Cluster, until};
 use crate::support::probe::{Caller, Connection, wait_listening};
 
@@ -95,7 +96,7 @@ fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
     "#;
     let dir = harness::scratch("own address");
     let mut shell = Command::new("unshare");
-    shell.args(["--net", "sh", "-c", script, env!("CARGO_BIN_EXE_raftq")]).current_dir(&dir);
+    shell.args(["--net", "sh", "-c", script, raftq_binary()]).current_dir(&dir);
     let ended = shell.env("XDG_CONFIG_HOME", dir.join("settings")).output().unwrap();
     fs::remove_dir_all(dir).unwrap();
     assert_eq!(

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
 
 use crate::needs::{PID_NAMESPACE, Test, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -50,7 +51,7 @@ impl Container {
     /// Runs a worker for a node outside the namespace.
     fn worker() -> Self {
         let cluster = Cluster::start("init", 1, &[]);
-        let mut worker = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut worker = Command::new(raftq_binary());
         worker.args(["--addrs", &cluster.addrs(), "worker", "--queue", "q", "--exec", "cat"]);
         let container = Self::start(cluster, PLAIN, &worker);
         let submit = ["--timeout", "30s", "submit", "--wait", "--queue", "q", "--payload", "x"];
@@ -197,7 +198,7 @@ fn health_checks_the_worker_of_its_container() {
     let addrs = container.cluster.addrs();
     let health = |flags: &[&str]| {
         let mut command = container.enter();
-        command.args(["--mount", env!("CARGO_BIN_EXE_raftq"), "health"]).args(flags);
+        command.args(["--mount", raftq_binary(), "health"]).args(flags);
         let output = command.env("RAFTQ_ADDRS", &addrs).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };

@@ -7,6 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::needs::{PYTHON, ROOT, Test, python, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::certificates::{assert_contains, command, exits};
 use crate::support::harness::{Cluster, until};
 use crate::support::probe::{Caller, Outcome, Probe, add_token};
@@ -62,7 +63,7 @@ fn check(mut cluster: Cluster) {
     }
     // Copied by another process: a child forked meanwhile would hold the file open for writing.
     let program = dir.join("raftq").display().to_string();
-    let copied = Command::new("cp").args([env!("CARGO_BIN_EXE_raftq"), &program]).status();
+    let copied = Command::new("cp").args([raftq_binary(), &program]).status();
     assert!(copied.unwrap().success());
     let submit = |args: &[&str]| cluster.ok(&[&["submit"], args].concat()).trim().to_owned();
     let before = submit(&["--env", "PASSWORD=hunter2", "--", "sh", "-c", "echo first # hunter2"]);
@@ -129,7 +130,7 @@ fn check_reads(cluster: &Cluster, job: &str, input: &str, other: &str, has_faile
     // A worker's token allows no reads, as a command without any token has none.
     let worker = add_token(cluster, "worker", &["--role", "worker"]);
     let raftq = |args: &[&str]| {
-        command(env!("CARGO_BIN_EXE_raftq"), &cluster.settings())
+        command(raftq_binary(), &cluster.settings())
             .args(args)
             .envs([("RAFTQ_ADDRS", cluster.addr(1)), ("RAFTQ_JOB_ADDR", cluster.addr(1))])
             .envs([("RAFTQ_TOKEN", worker.as_str()), ("RAFTQ_JOB_TOKEN", token.trim())])
@@ -159,7 +160,7 @@ fn a_command_of_a_command_worker_needs_no_credential_but_its_job_token() {
     let cluster = Cluster::start_encrypted("job token worker", 1, &["--slots", "0"]);
     fs::set_permissions(cluster.dir(), fs::Permissions::from_mode(0o755)).unwrap();
     let program = cluster.dir().join("raftq").display().to_string();
-    let copied = Command::new("cp").args([env!("CARGO_BIN_EXE_raftq"), &program]).status();
+    let copied = Command::new("cp").args([raftq_binary(), &program]).status();
     assert!(copied.unwrap().success());
     let _worker = Running::start(
         Command::new(&program)

@@ -6,6 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::needs::{NET_NAMESPACE, Need, ROOT, SETPRIV, Test, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::certificates::assert_contains;
 use crate::support::harness::until;
 use crate::support::ports::free_addr;
@@ -43,7 +44,7 @@ const RUN_AS: &str = "run-as = 'nobody'\n";
 /// Returns a command that runs raftq behind `launcher`, which is shell text.
 fn launched(folder: &Folder, launcher: &str, line: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", &format!(r#"exec {launcher} "$0" {line}"#), env!("CARGO_BIN_EXE_raftq")]);
+    command.args(["-c", &format!(r#"exec {launcher} "$0" {line}"#), raftq_binary()]);
     command.current_dir(&folder.0).env("XDG_CONFIG_HOME", &folder.0);
     command
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::needs::{CGROUP2, NET_NAMESPACE, Test, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{PATIENCE, until};
 use crate::support::service::{Folder, Logged, Manager, NODE, ends};
 
@@ -31,7 +32,7 @@ fn isolated(folder: &Folder, setup: &str, line: &str) -> Command {
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "--net", "sh", "-ec"]);
     command.arg(format!(r#"PATH=$PATH:/usr/sbin; ip link set lo up; {setup}; exec "$0" "$@""#));
-    command.arg(env!("CARGO_BIN_EXE_raftq")).args(line.split(' '));
+    command.arg(raftq_binary()).args(line.split(' '));
     command.current_dir(&folder.0).env("XDG_CONFIG_HOME", &folder.0);
     command
 }
@@ -61,7 +62,7 @@ fn jobs_restart_at_once_after_a_reboot_only_if_the_host_is_never_cloned() {
         let client = |node: &Logged, line: &str| {
             let mut command = Command::new("nsenter");
             command.args(["--target", &node.process.0.id().to_string(), "--user", "--net"]);
-            command.args(["--preserve-credentials", env!("CARGO_BIN_EXE_raftq")]);
+            command.args(["--preserve-credentials", raftq_binary()]);
             command.args(["--addrs", "127.0.0.1:1", "--timeout", "60s"]).args(line.split(' '));
             ends(0, command.env("XDG_CONFIG_HOME", &folder.0))
         };

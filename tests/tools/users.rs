@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use crate::needs::{ROOT, Test, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -40,7 +41,7 @@ impl Stranger {
         let program = folder.join("raftq");
         // Copy in another process, or a child forked meanwhile would hold the file open for
         // writing.
-        let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_raftq")).arg(&program).status();
+        let copied = Command::new("cp").arg(raftq_binary()).arg(&program).status();
         assert!(copied.unwrap().success());
         Self { program, addrs: cluster.addrs() }
     }

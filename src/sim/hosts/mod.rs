@@ -183,22 +183,18 @@ impl Hosts {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_cluster_survives_every_kind_of_condition() {
-        let mut seen = Vec::new();
-        for seed in 0..100 {
-            let plan = Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
-            let mut hosts = Hosts::new(&plan).unwrap();
-            let kind = std::mem::discriminant(&hosts.condition);
-            if !seen.contains(&kind) {
-                seen.push(kind);
-                assert_eq!(hosts.run(), Ok(()), "seed {seed}");
-            }
+/// Runs a cluster under each kind of condition.
+pub(super) fn run_every_condition() -> Result<(), Violation> {
+    let mut seen = Vec::new();
+    for seed in 0..100 {
+        let plan = Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
+        let mut hosts = Hosts::new(&plan).ok_or("the plan has no condition")?;
+        let kind = std::mem::discriminant(&hosts.condition);
+        if !seen.contains(&kind) {
+            seen.push(kind);
+            hosts.run().map_err(|why| format!("seed {seed}: {why}"))?;
         }
-        assert_eq!(seen.len(), 6);
     }
+    assert_eq!(seen.len(), 6);
+    Ok(())
 }

@@ -16,7 +16,7 @@ const CATCH_UP_MS_MAX: u64 = 180_000;
 const RATE_MS: u64 = 30_000;
 
 /// One entry takes longer to arrive than a leader takes to resign. No election may follow.
-pub(super) fn crawl(trial: &mut Trial) -> Result<(), Violation> {
+pub(in crate::sim) fn crawl(trial: &mut Trial) -> Result<(), Violation> {
     let job_bytes = draw_job_bytes(trial);
     let (before, entry_ms) = (term(trial), trial.rng.u64(5_000..9_000));
     limit_uplinks(trial, (trial.world.plan.nodes - 1) * job_bytes * 1000 / entry_ms);
@@ -32,7 +32,7 @@ pub(super) fn crawl(trial: &mut Trial) -> Result<(), Violation> {
 }
 
 /// A restarted voter must catch up, although the others could use all of the leader's uplink.
-pub(super) fn restart_on_shared_uplink(trial: &mut Trial) -> Result<(), Violation> {
+pub(in crate::sim) fn restart_on_shared_uplink(trial: &mut Trial) -> Result<(), Violation> {
     let bytes_per_s = draw_job_bytes(trial) * JOBS_PER_S;
     limit_uplinks(trial, (trial.world.plan.nodes - 1) * bytes_per_s);
     trial.pass(3_000)?;
@@ -43,7 +43,7 @@ pub(super) fn restart_on_shared_uplink(trial: &mut Trial) -> Result<(), Violatio
 
 /// One follower's link is slower than the others. It must not cost more than half of the cluster's
 /// rate, and must catch up if its link can carry over half.
-pub(super) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> {
+pub(in crate::sim) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> {
     let bytes_per_s = draw_job_bytes(trial) * JOBS_PER_S;
     let slow = NodeId(trial.leader()?.0 % trial.world.plan.nodes + 1);
     let percent = trial.rng.u64(5..100);
@@ -97,30 +97,4 @@ fn catch_up(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {
 
 fn term(trial: &Trial) -> Option<Term> {
     Some(trial.world.replica(trial.world.leader()?)?.raft().term())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn run_seeds(seeds: u64, body: &dyn Fn(&mut Trial) -> Result<(), Violation>) {
-        for seed in 0..seeds {
-            Trial::run(seed, 3 + seed % 2 * 2, body).unwrap_or_else(|why| panic!("{seed}: {why}"));
-        }
-    }
-
-    #[test]
-    fn slow_link_causes_no_election() {
-        run_seeds(4, &crawl);
-    }
-
-    #[test]
-    fn restarted_voter_catches_up_on_a_full_uplink() {
-        run_seeds(6, &restart_on_shared_uplink);
-    }
-
-    #[test]
-    fn slow_follower_costs_at_most_half() {
-        run_seeds(10, &slow_follower);
-    }
 }

@@ -150,43 +150,43 @@ impl fmt::Display for Matrix {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the combination with this number. Its digits refer to the leader as the first node,
-    /// so that the combinations differ whichever node was elected.
-    fn combination(mut number: u64, trial: &Trial) -> Matrix {
-        let leader = trial.leader().unwrap();
-        let rotate = |id: NodeId| NodeId((id.0 + leader.0 - 2) % 3 + 1);
-        let mut faults = Vec::new();
-        for (from, to) in all_links(trial) {
-            let fault = [None, Some(Fault::Dead), Some(Fault::Stalls)][(number % 3) as usize];
-            faults.extend(fault.map(|fault| (rotate(from), rotate(to), fault)));
-            number /= 3;
-        }
-        Matrix(faults)
+/// Returns the combination with this number. Its digits refer to the leader as the first node,
+/// so that the combinations differ whichever node was elected.
+fn combination(mut number: u64, trial: &Trial) -> Result<Matrix, Violation> {
+    let leader = trial.leader()?;
+    let rotate = |id: NodeId| NodeId((id.0 + leader.0 - 2) % 3 + 1);
+    let mut faults = Vec::new();
+    for (from, to) in all_links(trial) {
+        let fault = match number % 3 {
+            0 => None,
+            1 => Some(Fault::Dead),
+            _ => Some(Fault::Stalls),
+        };
+        faults.extend(fault.map(|fault| (rotate(from), rotate(to), fault)));
+        number /= 3;
     }
+    Ok(Matrix(faults))
+}
 
-    #[test]
-    fn all_729_combinations_of_three_nodes() {
-        let mut stops = 0;
-        for number in 0..729 {
-            for id in 1..=3 {
-                let result = Trial::run(number, 3, &|trial| {
-                    let matrix = combination(number, trial);
-                    Ok((matrix.stalls(), matrix.run(trial, Some(NodeId(id)))?))
-                });
-                let (_, (stalls, was_stopped)) =
-                    result.unwrap_or_else(|why| panic!("combination {number}: {why}"));
-                stops += u32::from(was_stopped);
-                if stalls {
-                    break;
-                }
+/// Runs all 729 combinations of three nodes.
+pub(in crate::sim) fn run_every_combination() -> Result<(), Violation> {
+    let mut stops = 0;
+    for number in 0..729 {
+        for id in 1..=3 {
+            let result = Trial::run(number, 3, &|trial| {
+                let matrix = combination(number, trial)?;
+                Ok((matrix.stalls(), matrix.run(trial, Some(NodeId(id)))?))
+            });
+            let (_, (stalls, was_stopped)) =
+                result.map_err(|why| format!("combination {number}: {why}"))?;
+            stops += u32::from(was_stopped);
+            if stalls {
+                break;
             }
         }
-        // Each pair of nodes has healthy links in 16 of the 64 combinations without a stall. The
-        // third node may then stop, unless it leads and lacks a link to one of them.
-        assert!((32..=48).contains(&stops), "{stops} stops were approved");
     }
+    // Each pair of nodes has healthy links in 16 of the 64 combinations without a stall. The
+    // third node may then stop, unless it leads and lacks a link to one of them.
+    assert!((32..=48).contains(&stops), "{stops} stops were approved");
+    Ok(())
 }

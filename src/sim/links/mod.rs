@@ -3,8 +3,8 @@
 //! `matrix` gives each directed link a fault, and `bandwidth` makes links slow. Each trial has its
 //! own cluster, with one client and no workers.
 
-mod bandwidth;
-mod matrix;
+pub(super) mod bandwidth;
+pub(super) mod matrix;
 
 use fastrand::Rng;
 
@@ -40,7 +40,30 @@ pub(super) fn run(plan: &Plan) -> Result<Option<Report>, Violation> {
     trial.map(|(report, ())| Some(report))
 }
 
-struct Trial {
+/// Runs randomly chosen trials on three and five nodes, for this much simulated time.
+pub(super) fn run_random(mut seed: u64, minutes: u64) -> Result<(), Violation> {
+    let mut simulated_ms = 0;
+    while simulated_ms < minutes * 60_000 {
+        let plan = Plan { seed, nodes: 3 + seed % 2 * 2, groups: Groups::ALL, only: None };
+        let report = run(&plan).map_err(|why| format!("seed {seed}: {why}"))?;
+        simulated_ms += report.ok_or("the plan has no trial")?.simulated_ms;
+        seed = seed.wrapping_add(1);
+    }
+    Ok(())
+}
+
+/// Runs one kind of trial with this many seeds, on three and five nodes.
+pub(super) fn run_seeds(
+    seeds: u64,
+    body: &dyn Fn(&mut Trial) -> Result<(), Violation>,
+) -> Result<(), Violation> {
+    for seed in 0..seeds {
+        Trial::run(seed, 3 + seed % 2 * 2, body).map_err(|why| format!("seed {seed}: {why}"))?;
+    }
+    Ok(())
+}
+
+pub(super) struct Trial {
     world: World,
     submitter: Submitter,
     rng: Rng,
@@ -128,24 +151,5 @@ impl Trial {
         let findings = self.health().map(|it| it.findings).unwrap_or_default();
         let findings: String = findings.iter().map(|it| format!("  {it}\n")).collect();
         format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_refusal())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// `RAFTQ_TEST_LINK_MINUTES` and `RAFTQ_TEST_LINK_SEED` select a longer run.
-    #[test]
-    fn random_trials_on_three_and_five_nodes() {
-        let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-        let goal_ms = setting("RAFTQ_TEST_LINK_MINUTES", 15) * 60_000;
-        let (mut seed, mut sum) = (setting("RAFTQ_TEST_LINK_SEED", 0), Report::default());
-        while sum.simulated_ms < goal_ms {
-            let plan = Plan { seed, nodes: 3 + seed % 2 * 2, groups: Groups::ALL, only: None };
-            sum.add(&run(&plan).unwrap_or_else(|why| panic!("seed {seed}: {why}")).unwrap());
-            seed += 1;
-        }
-        eprintln!("{} trials in {} minutes", sum.faults, sum.simulated_ms / 60_000);
     }
 }

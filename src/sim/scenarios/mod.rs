@@ -135,15 +135,11 @@ fn queue(name: &str) -> QueueName {
     QueueName::new(name).expect("letters are a name")
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_bulk_operation_of_the_scenario_is_compared() {
-        for (seed, nodes) in [(1, 1), (2, 3), (3, 5)] {
-            let (_, counts) = run(&Plan { seed, nodes, groups: Groups::ALL, only: None }).unwrap();
-            assert_eq!(counts.bulk_comparisons, bulk_operations::ACTIONS.len() as u64);
-        }
+/// Checks that every bulk operation of its scenario is compared.
+pub(super) fn check_bulk_comparisons() -> Result<(), Violation> {
+    for (seed, nodes) in [(1, 1), (2, 3), (3, 5)] {
+        let (_, counts) = run(&Plan { seed, nodes, groups: Groups::ALL, only: None })?;
+        assert_eq!(counts.bulk_comparisons, bulk_operations::ACTIONS.len() as u64);
     }
+    Ok(())
 }

@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Output};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{self, Cluster, until};
 use crate::support::probe::{Caller, Outcome, Probe, add_token};
 
@@ -31,7 +32,7 @@ fn relay(to: &str) -> String {
 
 /// Runs the command line with local authentication.
 fn locally(cluster: &Cluster, addrs: &str, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut command = Command::new(raftq_binary());
     command.args(["--addrs", addrs, "--timeout", "20s"]).args(args);
     command.env("XDG_CONFIG_HOME", cluster.settings()).env("RAFTQ_LOCAL_AUTH", "1");
     command.output().unwrap()
@@ -128,7 +129,7 @@ fn the_owner_reaches_the_leader_through_the_node_on_its_own_host() {
 fn require_token_and_trust_local_contradict_each_other() {
     let dir = harness::scratch("contradiction");
     let mut node = Command::new("timeout");
-    node.args(["30", env!("CARGO_BIN_EXE_raftq")]);
+    node.args(["30", raftq_binary()]);
     node.args("node --id 1 --listen 127.0.0.1:1 --peers 1=127.0.0.1:1 --trust-local".split(' '));
     let ended = node.arg("--data").arg(&dir).env("RAFTQ_REQUIRE_TOKEN", "true").output().unwrap();
     std::fs::remove_dir_all(dir).unwrap();

@@ -13,12 +13,13 @@ use raftq::types::{Fence, Incarnation, NodeId, WorkerId};
 use raftq::wire::hello::Hello;
 use raftq::wire::message::Request;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 use crate::support::probe::{Caller, Connection, Outcome, Probe, add_token, revoke};
 use crate::support::tunnel;
 
 fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut command = Command::new(raftq_binary());
     command.args(["--addrs", &cluster.addrs()]).args(args).envs(variables.iter().copied());
     command.env("XDG_CONFIG_HOME", cluster.settings()).output().unwrap()
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::symlink;
 use raftq::transport::plaintext::Duplex;
 use raftq::transport::tls::Connector;
 
+use crate::support::binary::raftq_binary;
 use crate::support::certificates::{
     Ca, DAY, FRESH, Process, assert_contains, command, metric, put, read, tls_dir,
 };
@@ -106,7 +107,7 @@ fn removing_a_ca_closes_only_the_connections_that_depend_on_it() {
 
     let (pem, events) = (cluster.dir().join("carol.pem"), cluster.dir().join("watch.out"));
     put(&pem, &old.client("carol"));
-    let mut watch = command(env!("CARGO_BIN_EXE_raftq"), &cluster.settings());
+    let mut watch = command(raftq_binary(), &cluster.settings());
     watch.args(["watch", "--json", "--addrs", cluster.addr(1)]).env("RAFTQ_CERT", pem);
     let output = fs::File::create(&events).unwrap();
     watch.stdout(output.try_clone().unwrap()).stderr(output);

@@ -1,5 +1,6 @@
 //! `cert revoke` rejects the certificates of one name, and no others.
 
+use crate::support::binary::raftq_binary;
 use crate::support::certificates::{Ca, assert_contains, command, exits, put, tls_dir};
 use crate::support::harness::{Cluster, until};
 
@@ -10,7 +11,7 @@ fn revoked_name_is_rejected_by_name_or_by_file() {
     let file = |name: &str| cluster.dir().join(format!("{name}.pem"));
     let list_as = |name: &str| {
         put(file(name), &ca.client(name));
-        let mut list = command(env!("CARGO_BIN_EXE_raftq"), &cluster.settings());
+        let mut list = command(raftq_binary(), &cluster.settings());
         list.args(["list", "--addrs", cluster.addr(1)]).env("RAFTQ_CERT", file(name));
         list.output().unwrap()
     };

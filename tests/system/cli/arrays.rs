@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::{Command, Output, Stdio};
 
+use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, until};
 
@@ -133,7 +134,7 @@ fn interrupted_submit_resumes_under_the_same_id() {
 fn submit_survives_a_failover() {
     let mut cluster = Cluster::start("array failover", 3, &[]);
     let leader = cluster.leader();
-    let submit = Command::new(env!("CARGO_BIN_EXE_raftq"))
+    let submit = Command::new(raftq_binary())
         .args(["submit", "--id", ID, "--array", "1-3000", "--queue", "q", "--payload", "{index}"])
         .args(["--timeout", "30s"])
         .env("RAFTQ_ADDRS", cluster.addrs())

@@ -16,6 +16,8 @@ use raftq::storage::threads::{Event, Opened, open};
 use raftq::types::{Index, NodeId, Term};
 use serde_json::Value;
 
+use crate::support::binary::raftq_binary;
+
 const NODE: NodeId = NodeId(3);
 
 /// A temporary directory, removed on drop.
@@ -139,7 +141,7 @@ struct Said {
 fn doctor(path: &Path) -> Said {
     let before = path.is_dir().then(|| portrait(path));
     let ask = |more: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut command = Command::new(raftq_binary());
         command.arg("doctor").arg("--data").arg(path).args(more).output().unwrap()
     };
     let (text, json) = (ask(&[]), ask(&["--json"]));
@@ -379,7 +381,7 @@ fn running_node_is_noticed_and_not_disturbed() {
     let scratch = Scratch::new("running");
     let writer = Writer::open(&scratch.data(), 2000);
     writer.fill(1, 5, 80);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut command = Command::new(raftq_binary());
     let output = command.arg("doctor").arg("--data").arg(scratch.data()).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(0), "{text}");

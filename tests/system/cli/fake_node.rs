@@ -9,6 +9,7 @@ use raftq::jobs::output_layout::Layout;
 use raftq::types::{Fence, Index, JobId, Level, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::write_stdin;
 use crate::support::scripted_node::{Node, Seen};
 
@@ -53,7 +54,7 @@ impl FakeNode {
 
     /// Returns a CLI command for this node, with a default `--timeout`.
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut command = Command::new(raftq_binary());
         command.args(["--addrs", &self.addr]);
         if !args.contains(&"--timeout") {
             command.args(["--timeout", "10s"]);

@@ -6,6 +6,7 @@ use std::process::Output;
 use serde_json::{Value, json};
 
 use super::fake_node::{stderr, stdout};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 use crate::support::http::{self, call, get};
 use crate::web::heartbeats::Heartbeats;
@@ -261,7 +262,7 @@ fn late_output_is_shown() {
 #[test]
 fn retry_after_says_that_an_at_most_once_job_will_fail() {
     let cluster = Cluster::start("retry once", 1, &[]);
-    let program = env!("CARGO_BIN_EXE_raftq");
+    let program = raftq_binary();
     let output =
         cluster.raftq(&["submit", "--wait", "--at-most-once", "--", program, "retry-after", "1s"]);
     assert_eq!(output.status.code(), Some(8));

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use crate::support::binary::raftq_binary;
 use crate::support::ports::free_addr;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -22,7 +23,7 @@ struct Node {
 impl Node {
     fn start(name: &str, listen: &str, own: &str) -> Self {
         let dir = std::env::temp_dir().join(format!("raftq-{name}-{}", std::process::id()));
-        let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+        let mut child = Command::new(raftq_binary())
             .args(["node", "--id", "1", "--listen", listen, "--peers", &format!("1={own}")])
             .args(["--slots", "0", "--data"])
             .arg(&dir)

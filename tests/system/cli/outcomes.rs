@@ -14,6 +14,7 @@ use raftq::wire::message::{Code, Refusal, Reply, Request, WorkerView};
 use crate::cli::fake_node::{
     FakeNode, ID, job, json, node_that_ends_jobs_as, node_that_refuses, stderr, stdout, submitted,
 };
+use crate::support::binary::raftq_binary;
 use crate::support::harness::until;
 
 const GONE: JobId = JobId([0x11; 16]);
@@ -74,7 +75,7 @@ fn id_goes_to_stderr_if_stdout_is_closed() {
     let id = ID.to_string();
     // The runtime substitutes /dev/null. A parent may do that on purpose, so it is not an error.
     let output = Command::new("sh")
-        .args(["-c", r#"exec "$@" >&-"#, "sh", env!("CARGO_BIN_EXE_raftq"), "--addrs", &node.addr])
+        .args(["-c", r#"exec "$@" >&-"#, "sh", raftq_binary(), "--addrs", &node.addr])
         .args(["submit", "--id", &id, "--", "true"])
         .output()
         .unwrap();

@@ -8,6 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{until, write_stdin};
 use crate::support::ports::free_addr;
 
@@ -15,7 +16,7 @@ const ID: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
 
 /// Runs the CLI in a directory without a cluster, with `input` on stdin.
 fn raftq_in(args: &[&str], input: &[u8]) -> Output {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+    let mut child = Command::new(raftq_binary())
         .args(args)
         .current_dir(std::env::temp_dir())
         // With this variable, clap would not print the help for an empty command line.
@@ -225,7 +226,7 @@ fn node_that_never_answers_costs_the_time_limit_and_no_more() {
 
 #[test]
 fn cluster_dir_without_a_cluster_is_not_replaced_by_another() {
-    let output = Command::new(env!("CARGO_BIN_EXE_raftq"))
+    let output = Command::new(raftq_binary())
         .args(["workers"])
         .env_remove("RAFTQ_ADDRS")
         .env("CLUSTER_DIR", "/no/such/cluster")
@@ -281,7 +282,7 @@ fn wrong_batch_format_is_identified() {
 #[test]
 fn wrong_environment_is_named_as_such() {
     let ask = |known: &[u8]| {
-        Command::new(env!("CARGO_BIN_EXE_raftq"))
+        Command::new(raftq_binary())
             .arg("workers")
             .env("RAFTQ_ADDRS", OsStr::from_bytes(known))
             .output()
@@ -373,7 +374,7 @@ fn cluster_ready_asks_each_node_itself() {
 #[test]
 fn broken_pipe_exits_silently() {
     let well = Ready::new("HTTP/1.1 200 OK\r\n\r\nready\n");
-    let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+    let mut child = Command::new(raftq_binary())
         .args(["--addrs", &well.addr, "cluster", "ready"])
         .stdout(closed_pipe())
         .stderr(Stdio::piped())
@@ -388,7 +389,7 @@ fn broken_pipe_exits_silently() {
 fn stdout_that_cannot_be_written_is_a_failure() {
     let well = Ready::new("HTTP/1.1 200 OK\r\n\r\nready\n");
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_raftq"))
+    let output = Command::new(raftq_binary())
         .args(["--addrs", &well.addr, "cluster", "ready"])
         .stdout(full)
         .output()
@@ -396,8 +397,7 @@ fn stdout_that_cannot_be_written_is_a_failure() {
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("cannot write to stdout"), "{}", stderr(&output));
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_raftq")).arg("--help").stdout(full).output().unwrap();
+    let output = Command::new(raftq_binary()).arg("--help").stdout(full).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "help is a result too");
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{until, write_executable};
 use crate::support::ports::free_range;
 use crate::support::repeat::repeat;
@@ -365,10 +366,7 @@ fn real_nodes_are_found_and_ended_without_a_pid_file() {
     let place = Place::new();
     let real = |args: &[&str]| {
         let mut command = place.command(args);
-        command
-            .env("RAFTQ", env!("CARGO_BIN_EXE_raftq"))
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped());
+        command.env("RAFTQ", raftq_binary()).stdout(Stdio::null()).stderr(Stdio::piped());
         command
     };
     let starts = [(); 2].map(|()| real(&["3"]).spawn().unwrap());
@@ -552,8 +550,7 @@ fn upgrade_builds_first_asks_before_each_stop_and_takes_the_leader_last() {
 fn real_nodes_are_replaced_added_and_removed_and_start_again_with_a_gap() {
     let place = Place::new();
     let real = |args: &[&str]| {
-        let output =
-            place.command(args).env("RAFTQ", env!("CARGO_BIN_EXE_raftq")).output().unwrap();
+        let output = place.command(args).env("RAFTQ", raftq_binary()).output().unwrap();
         assert!(output.status.success(), "{args:?}: {}", said(&output));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     };

@@ -1,9 +1,14 @@
 //! `raftq sim`: its output, state file and exit codes.
 
-/// Returns the exit code, stdout and stderr of `raftq sim`.
+use crate::support::binary::raftq_binary;
+
 fn program(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output =
-        std::process::Command::new(env!("CARGO_BIN_EXE_raftq")).arg("sim").args(arguments).output();
+    sim(raftq_binary(), arguments)
+}
+
+/// Returns the exit code, stdout and stderr of `raftq sim`.
+fn sim(binary: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
+    let output = std::process::Command::new(binary).arg("sim").args(arguments).output();
     let output = output.unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
@@ -45,6 +50,7 @@ fn a_state_file_goes_on_with_the_next_seed() {
 #[cfg(debug_assertions)]
 #[test]
 fn violation_is_shrunk_and_exits_with_1() {
+    let program = |arguments: &[&str]| sim(env!("CARGO_BIN_EXE_raftq"), arguments);
     let arguments =
         ["--seed", "1", "--nodes", "3", "--minutes", "60", "--bug", "ack-before-sync", "--json"];
     let (code, out, told) = program(&arguments);

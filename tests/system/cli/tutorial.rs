@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness;
 use crate::support::ports::free_range;
 
@@ -58,7 +59,7 @@ impl Shell {
             "[ ! -e '{0}' ] || . '{0}'\n{command}\nended=$?\ndeclare -p ID IDS LEADER > '{0}' 2>/dev/null\nexit $ended",
             state.display()
         );
-        let program = Path::new(env!("CARGO_BIN_EXE_raftq"));
+        let program = Path::new(raftq_binary());
         Command::new("timeout")
             .args(["120", "bash", "-c", &script])
             .current_dir(env!("CARGO_MANIFEST_DIR"))

@@ -12,6 +12,7 @@ use futures::FutureExt as _;
 use raftq::client::client::Client;
 use raftq::client::worker::Worker;
 
+use crate::support::binary::raftq_binary;
 use crate::support::gate::Gate;
 use crate::support::harness::{self, Cluster, until};
 use crate::support::repeat::repeat;
@@ -381,7 +382,7 @@ fn a_bad_configuration_is_refused_with_what_to_do() {
     let dir = harness::scratch("config");
     let data = dir.join("data");
     let node = |args: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_raftq"))
+        let output = Command::new(raftq_binary())
             .arg("node")
             .args(args)
             .arg("--data")
@@ -460,7 +461,7 @@ fn submit_returns_its_log_index() {
         let index = told.lines().find_map(|line| line.strip_prefix("raftq: index=")).unwrap();
         let id = String::from_utf8(output.stdout).unwrap();
         for node in cluster.ids() {
-            let read = Command::new(env!("CARGO_BIN_EXE_raftq"))
+            let read = Command::new(raftq_binary())
                 .args(["--addrs", cluster.addr(node), "get", "--min-index", index, id.trim()])
                 .output()
                 .unwrap();
@@ -469,7 +470,7 @@ fn submit_returns_its_log_index() {
             let index: u64 = index.parse().unwrap();
             for (index, is_there) in [(index, true), (index - 1, false)] {
                 let at = format!("--at-index={index}");
-                let list = Command::new(env!("CARGO_BIN_EXE_raftq"))
+                let list = Command::new(raftq_binary())
                     .args(["--addrs", cluster.addr(node), "list", "--json", &at])
                     .output()
                     .unwrap();

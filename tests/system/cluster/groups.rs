@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, quoted, until};
 use crate::support::http;
 
@@ -15,7 +16,7 @@ fn ordered_group_waits_for_a_job_that_asked_to_be_retried_later() {
     cluster.ok(&["queue", "limit", "default", "1", "--per-group", "--ordered"]);
     assert!(cluster.ok(&["queue", "list"]).contains("per-group(limit=1,ordered)"));
 
-    let raftq = quoted(env!("CARGO_BIN_EXE_raftq"));
+    let raftq = quoted(raftq_binary());
     let script =
         format!("[ $RAFTQ_ATTEMPT = 1 ] || exit 65; {raftq} retry-after 1h --hold-group; false");
     let first = submit("café 1", &script);

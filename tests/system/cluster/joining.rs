@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 
 fn text(bytes: &[u8]) -> String {
@@ -14,7 +15,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// Redeems a ticket. The invalid `--slots` makes the node exit after it requests a certificate.
 fn join(cluster: &Cluster, ticket: &str, data: &Path) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_raftq"))
+    Command::new(raftq_binary())
         .args(["node", "--join", ticket, "--slots", "99999", "--data"])
         .arg(data)
         .env("XDG_CONFIG_HOME", cluster.settings())

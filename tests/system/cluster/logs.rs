@@ -7,6 +7,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use futures::FutureExt;
 
+use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{Cluster, until};
 use crate::support::http::get;
@@ -23,7 +24,7 @@ struct Following {
 impl Following {
     fn begin(addrs: &str, args: &[&str]) -> Self {
         let mut child = Command::new("timeout")
-            .args(["240", env!("CARGO_BIN_EXE_raftq"), "--addrs", addrs, "logs"])
+            .args(["240", raftq_binary(), "--addrs", addrs, "logs"])
             .args(args)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

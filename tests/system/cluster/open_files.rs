@@ -11,6 +11,7 @@ use raftq::client::job::Job;
 use raftq::net::shared::FULL;
 use raftq::wire::hello::Hello;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{PATIENCE, scratch, until};
 use crate::support::ports::free_addr;
 use crate::support::raw::{Guest, dial, opening};
@@ -29,7 +30,7 @@ impl Node {
         let addr = free_addr();
         let child = Command::new("prlimit")
             .arg(format!("--nofile={files}"))
-            .arg(env!("CARGO_BIN_EXE_raftq"))
+            .arg(raftq_binary())
             .args(["node", "--id", "1", "--listen", &addr, "--peers", &format!("1={addr}")])
             .args(["--slots", "1", "--segment", "64KiB", "--log-keep", "64KiB", "--data"])
             .arg(dir.join("data"))

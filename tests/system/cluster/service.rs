@@ -12,6 +12,7 @@ use raftq::cli::Cli;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 use crate::support::repeat::repeat;
 use crate::support::service::{Folder, Logged, Manager, NODE, Running, ends};
@@ -395,7 +396,7 @@ fn running_a_job(is_node: bool) -> (Cluster, Logged) {
         cluster.ok(&[&["submit", "--"], &job[..]].concat());
         node
     } else {
-        let mut worker = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut worker = Command::new(raftq_binary());
         worker.args(["--addrs", cluster.addr(1), "worker", "--queue", "q", "--grace", "60s"]);
         worker.arg("--exec").args(job).env("XDG_CONFIG_HOME", cluster.settings());
         cluster.ok(&["submit", "--queue", "q", "--payload", "x"]);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 
+use crate::support::binary::raftq_binary;
 use crate::support::certificates::Process;
 use crate::support::harness::{Cluster, PATIENCE, until};
 
@@ -20,7 +21,7 @@ struct Watching {
 
 impl Watching {
     fn begin(addr: &str, from: &str) -> Self {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+        let mut child = Command::new(raftq_binary())
             .args(["--addrs", addr, "--json", "watch", "--from", from])
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -111,7 +112,7 @@ fn expired_position_error_names_the_oldest_one() {
         assert!(told.contains(word), "{word}: {told}");
     }
     let stderr = cluster.dir().join("ahead.err");
-    let mut ahead = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut ahead = Command::new(raftq_binary());
     ahead.args(["--addrs", &cluster.addrs(), "watch", "--from", "99999999.1"]);
     ahead.stdout(Stdio::null()).stderr(std::fs::File::create(&stderr).unwrap());
     let ahead = Process(ahead.spawn().unwrap());

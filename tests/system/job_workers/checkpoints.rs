@@ -6,6 +6,7 @@ use raftq::worker::guard::leftover_processes::LINGER;
 use serde_json::json;
 
 use super::commands::{Process, ask, cluster, result, worker_token};
+use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{Cluster, path_with_raftq, until, write_executable};
 use crate::support::http;
@@ -13,7 +14,7 @@ use crate::support::probe::add_token;
 
 /// Submits a script that stops at its first error.
 fn script(cluster: &Cluster, options: &[&str], text: &str) -> String {
-    let program = env!("CARGO_BIN_EXE_raftq");
+    let program = raftq_binary();
     let options = [&["--lease", "5m"], options].concat();
     submit(cluster, &options, &format!("set -e; raftq() {{ '{program}' \"$@\"; }}; {text}"))
 }
@@ -124,7 +125,22 @@ impl Deploy {
 }
 
 #[test]
-fn a_stopping_worker_ends_a_script_between_steps() {
+fn a_script_finishes_undisturbed_before_its_sigterm_is_due() {
+    let mut deploy = Deploy::start("steps grace", "1h");
+    let gate = Gate::new(&deploy.cluster, "gate");
+    let steps = "for n in 1 2 3 4 5; do raftq step s$n -- note $n; raftq cursor n $n; done";
+    let id = script(&deploy.cluster, &[], &format!("note 0; {}; {steps}", gate.shell()));
+    deploy.stop_after(1);
+    gate.open();
+    assert_eq!(deploy.worker.exit_code(), Some(0));
+    assert_eq!(deploy.cluster.json(&["get", &id])["status"], "completed");
+    assert_eq!(deploy.notes(), ["0", "1", "2", "3", "4", "5"]);
+}
+
+#[test]
+fn only_running_and_nested_steps_finish_once_sigterm_is_due() {
+    // The cleanup takes up the whole grace period, so SIGTERM is due at once.
+    let options = ["--kill-after", "1h"];
     let mut deploy = Deploy::start("steps deploy", "1h");
     let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
     let (wait, slow) = (gate.shell(), Gate::new(cluster, "slow"));
@@ -141,16 +157,14 @@ fn a_stopping_worker_ends_a_script_between_steps() {
             step("c1", &slow.shell()),
             step("c2", &wait)
         ),
+        format!("{}; raftq step d2 -- note d2 | cat", step("d1", &wait)),
         format!(
-            "n=$(raftq cursor n --default 1); for n in $(seq $n 2); do note d$n; \
-             {wait}; raftq cursor n $((n + 1)); done"
+            "trap 'raftq step e2 -- note e2; exit 1' TERM; {}; raftq step e3 -- note e3",
+            step("e1", &wait)
         ),
     ];
-    let mut jobs = texts.map(|text| script(cluster, &[], &text)).to_vec();
-    let text = format!("{}; raftq step e2 -- note e2", step("e1", &wait));
-    jobs.push(script(cluster, &["--at-most-once"], &text));
-    let text = "note endless; while sleep 0.1; do raftq cursor n 1; done";
-    let endless = script(cluster, &[], text);
+    let jobs = texts.map(|text| script(cluster, &options, &text));
+    let endless = script(cluster, &options, "note endless; exec sleep 600");
     deploy.stop_after(7);
     let status = |id: &str| cluster.json(&["get", id])["status"].clone();
     until("the worker is stopping", || (status(&endless) == "pending").then_some(()));
@@ -164,55 +178,17 @@ fn a_stopping_worker_ends_a_script_between_steps() {
 
     deploy.worker = Deploy::worker(&deploy.cluster, "1h");
     jobs.iter().for_each(|id| assert_eq!(result(&deploy.cluster, id), ""));
-    let all = ["a1", "a2", "b1", "b2", "b3", "c1", "c2", "c3", "d1", "d2", "e1", "e2", "endless"];
-    assert_eq!(deploy.notes(), all);
-}
-
-/// Stops a worker while a script waits between `before` and `after`. Returns the job's status and
-/// the script's notes.
-fn after_deploy(name: &str, options: &[&str], before: &str, after: &str) -> (String, Vec<String>) {
-    let mut deploy = Deploy::start(name, "1h");
-    let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
-    let text = format!("{before}; raftq step a -- sh -c \"note a; {}\"; {after}", gate.shell());
-    let id = script(cluster, options, &text);
-    let endless = script(cluster, &[], "note 0; while sleep 0.1; do raftq cursor n 1; done");
-    deploy.stop_after(2);
-    let status = |id: &str| cluster.json(&["get", id])["status"].as_str().unwrap().to_owned();
-    until("the worker is stopping", || (status(&endless) == "pending").then_some(()));
-    gate.open();
-    assert_eq!(deploy.worker.exit_code(), Some(0));
-    (status(&id), deploy.notes().split_off(1))
-}
-
-#[test]
-fn a_script_with_an_interruption_limit_gets_the_whole_grace() {
-    let (status, notes) =
-        after_deploy("steps limited", &["--interruptions", "0"], ":", "raftq step b -- note b");
-    assert_eq!(status, "completed");
-    assert_eq!(notes, ["a", "b"]);
-}
-
-#[test]
-fn a_pipeline_does_not_keep_a_script_waiting_between_steps() {
-    let (status, notes) = after_deploy("steps pipeline", &[], ":", "raftq step b -- note b | cat");
-    assert_eq!(status, "pending");
-    assert_eq!(notes, ["a"]);
-}
-
-#[test]
-fn a_trap_can_run_a_step_during_a_shutdown() {
-    let (options, trap) = (["--kill-after", "10m"], "trap 'raftq step c -- note c; exit 1' TERM");
-    let (status, notes) = after_deploy("steps trap", &options, trap, "raftq step b -- note b");
-    assert_eq!(status, "pending");
-    assert_eq!(notes, ["a", "c"]);
+    let all = "a1 a2 b1 b2 b3 c1 c2 c3 d1 d2 e1 e2 e3 endless";
+    assert_eq!(deploy.notes().join(" "), all);
 }
 
 #[test]
 fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
-    // The cleanup takes up the whole grace period, so SIGTERM comes at once.
+    // The cleanup takes up the whole grace period, and a job with an interruption limit gets no
+    // time for its steps, so SIGTERM comes at once.
     let mut deploy = Deploy::start("steps kill-after", "1m");
     let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
-    let (wait, options) = (gate.shell(), ["--kill-after", "1m"]);
+    let (wait, options) = (gate.shell(), ["--kill-after", "1m", "--interruptions", "5"]);
     let jobs = [
         format!("raftq step x -- sh -c \"trap '' TERM; note 1; {wait}\""),
         format!("trap '' TERM; raftq step x -- sh -c \"note 2; {wait}\""),

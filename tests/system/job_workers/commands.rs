@@ -11,6 +11,7 @@ use raftq::wire::output::ReadOutput;
 use raftq::{CallOptions, Client};
 use serde_json::Value;
 
+use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::http;
@@ -27,7 +28,7 @@ impl Process {
     pub(super) fn start(cluster: &Cluster, log: &str, args: &[&str], env: &[(&str, &str)]) -> Self {
         let log = cluster.dir().join(log);
         let file = File::create(&log).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+        let child = Command::new(raftq_binary())
             .args(args)
             .env("RAFTQ_ADDRS", cluster.addrs())
             .env("XDG_CONFIG_HOME", cluster.settings())

@@ -16,6 +16,7 @@ use raftq::worker::guard_protocol::{Event, Order, write_frame};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::guard_fixture::{Guard, LONG, PATIENCE, gone, lives, plain, text, until};
+use crate::support::binary::raftq_binary;
 
 #[test]
 fn timed_out_command_is_terminated_and_fails() {
@@ -508,7 +509,7 @@ fn node_that_does_not_read_still_has_its_commands_ended() {
     // No thread reads this guard's events, so its pipe fills up.
     let folder = std::env::temp_dir().join(format!("raftq-guard-deafnode-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
-    let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+    let mut child = Command::new(raftq_binary())
         .arg("guard")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -14,6 +14,8 @@ use raftq::worker::clock::Moment;
 use raftq::worker::guard_protocol::{Event, Order, Start, read_frame, write_frame};
 use rustix::process::Pid;
 
+use crate::support::binary::raftq_binary;
+
 /// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -77,7 +79,7 @@ impl Guard {
         };
         let name = format!("{:016x}", fastrand::u64(..));
         let mut child = Command::new("sh")
-            .args(["-c", &format!("{prelude}exec \"$0\" guard"), env!("CARGO_BIN_EXE_raftq")])
+            .args(["-c", &format!("{prelude}exec \"$0\" guard"), raftq_binary()])
             .stdin(stdin)
             .stdout(Stdio::piped())
             .env("RAFTQ_TEST_INHERITED", "from the node")

@@ -16,6 +16,7 @@ use raftq::worker::orphans::{NOTE, end_survivors};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::guard_fixture::{Guard, LONG, PATIENCE, gone, lives, text, until};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::write_executable;
 
 /// Bash does not wait for `> >(...)`, so that process outlives the shell.
@@ -195,7 +196,7 @@ fn guard_killed_takes_its_commands_along_and_the_next_start_ends_the_rest() {
 #[test]
 fn guard_id_is_recorded_before_any_spawn() {
     let guard = Guard::new("noted");
-    let program = Path::new(env!("CARGO_BIN_EXE_raftq"));
+    let program = Path::new(raftq_binary());
     let link =
         Link::open(program, &["guard".into()], 1, false, Some(&guard.folder), |_| {}).unwrap();
     let note = fs::read_to_string(guard.folder.join(NOTE)).unwrap();

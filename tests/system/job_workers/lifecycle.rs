@@ -7,6 +7,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use super::commands::{Process, cluster, result, worker_token, workers};
+use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, path_with_raftq, quoted, until};
 use crate::support::service::{Logged, Manager, Running, ends};
@@ -14,7 +15,7 @@ use crate::support::service::{Logged, Manager, Running, ends};
 const KINDS: [&[&str]; 2] = [&["--commands"], &["--queue", "q", "--exec", "sh"]];
 
 fn worker(cluster: &Cluster, flags: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut command = Command::new(raftq_binary());
     command.args(["--addrs", &cluster.addrs(), "worker"]).args(flags);
     command.env("XDG_CONFIG_HOME", cluster.settings()).env("PATH", path_with_raftq());
     command.env_remove("NOTIFY_SOCKET");

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until, write_executable};
 
 /// Waits until the file contains a PID.
@@ -57,7 +58,7 @@ fn guard_is_of_its_nodes_release_though_the_file_was_replaced() {
     cluster.stop(1);
     let program = cluster.dir().join("raftq");
     // Not `fs::copy`: see `write_executable` about `ETXTBSY`.
-    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_raftq")).arg(&program).status();
+    let copied = Command::new("cp").arg(raftq_binary()).arg(&program).status();
     assert!(copied.unwrap().success());
     let mut command = Command::new(&program);
     command.args(cluster.node_command(1).get_args()).stdin(Stdio::null());

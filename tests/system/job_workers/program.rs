@@ -16,6 +16,7 @@ use raftq::client::worker_protocol::StopReason;
 use raftq::jobs::intake::Intake;
 use raftq::types::WorkerId;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{self, Cluster, until, write_executable};
 
 /// A `raftq worker` process, killed on drop.
@@ -27,7 +28,7 @@ struct Program {
 impl Program {
     fn start(cluster: &Cluster, log: &str, args: &[&str]) -> Self {
         let log = cluster.dir().join(log);
-        let child = Command::new(env!("CARGO_BIN_EXE_raftq"))
+        let child = Command::new(raftq_binary())
             .arg("worker")
             .args(args)
             .env("RAFTQ_ADDRS", cluster.addrs())
@@ -214,7 +215,7 @@ fn progress_is_shown_while_the_job_runs_and_refused_once_it_is_over() {
     assert_eq!(status(&cluster, &id)["progress"]["percent"], 40, "kept after the end");
 
     let progress = |fence: &str| {
-        Command::new(env!("CARGO_BIN_EXE_raftq"))
+        Command::new(raftq_binary())
             .args(["progress", "99"])
             .env("RAFTQ_ADDRS", cluster.addrs())
             .env("RAFTQ_JOB_ID", &id)

@@ -22,6 +22,7 @@ use rustix::process::Pid;
 
 pub(crate) use super::guard_fixture::lives;
 use super::guard_fixture::until;
+use crate::support::binary::raftq_binary;
 
 /// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -194,7 +195,7 @@ impl World {
     pub(crate) fn with_noted_guards(name: &str) -> Self {
         let script = r#"date +%s%N >> "$1/starts"; exec "$0" guard"#;
         let folder = Self::folder(name).display().to_string();
-        let args = ["-c", script, env!("CARGO_BIN_EXE_raftq"), &folder];
+        let args = ["-c", script, raftq_binary(), &folder];
         Self::configured(name, 1, GRACE, State::default(), |config| {
             config.guard = "sh".into();
             config.guard_args = args.map(String::from).to_vec();
@@ -219,7 +220,7 @@ impl World {
             worker: WorkerId::new("node-1").unwrap(),
             slots,
             tags: raftq::jobs::options::Tags::default(),
-            guard: env!("CARGO_BIN_EXE_raftq").into(),
+            guard: raftq_binary().into(),
             guard_args: vec!["guard".into()],
             adopts: false,
             grace,

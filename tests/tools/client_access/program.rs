@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use crate::needs::{python, python_path};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{self, Cluster, PATIENCE, until};
 
 const PYTHON_WORKER: &str = "import os, raftq
@@ -90,7 +91,7 @@ impl Program {
 
     fn command(&self) -> Command {
         let mut command = match self.language {
-            Language::Rust => Command::new(env!("CARGO_BIN_EXE_raftq")),
+            Language::Rust => Command::new(raftq_binary()),
             Language::Python => Command::new(python()),
         };
         for name in ["RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE", "RAFTQ_CA", "RAFTQ_CERT", "RUST_LOG"] {

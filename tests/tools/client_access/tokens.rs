@@ -6,6 +6,7 @@ use std::process::Command;
 
 use super::program::{Language, Program, for_both_clients, set_mode};
 use crate::needs::{ROOT, Test, tests};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::Cluster;
 
 /// A uid that no user of the test host has.
@@ -76,7 +77,7 @@ fn an_unreadable_credential_is_reported_as_permission_denied() {
     let program = Program::new(Language::Rust);
     let (binary, settings) = (program.setting("program"), program.setting(""));
     // A separate process copies it: a child forked meanwhile would hold it open for writing.
-    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_raftq")).arg(&binary).status();
+    let copied = Command::new("cp").arg(raftq_binary()).arg(&binary).status();
     assert!(copied.unwrap().success());
     let home = settings.parent().unwrap();
     for path in [home, &settings, &binary] {

@@ -28,6 +28,7 @@ use raftq::storage::backup;
 use raftq::types::JobId;
 use serde_json::Value;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
 
 const NO_SLOTS: [&str; 2] = ["--slots", "0"];
@@ -81,7 +82,7 @@ struct Alone(Child);
 
 impl Alone {
     fn start(cluster: &Cluster, id: usize, data: &str) -> Self {
-        let (addr, mut node) = (cluster.addr(id), Command::new(env!("CARGO_BIN_EXE_raftq")));
+        let (addr, mut node) = (cluster.addr(id), Command::new(raftq_binary()));
         node.args(["node", "--id", &id.to_string(), "--listen", addr, "--data", data]);
         node.args(["--peers", &format!("{id}={addr}")]).stderr(Stdio::null());
         let alone = Self(node.spawn().unwrap());
@@ -225,7 +226,7 @@ fn save_is_for_admins_and_works_over_tls_into_a_pipe() {
     let cluster = Cluster::start_encrypted("tls", 1, &NO_SLOTS);
     submit(&cluster, "--queue mail --payload x");
     let save_as = |role| {
-        let mut save = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut save = Command::new(raftq_binary());
         save.args(["backup", "save", "-", "--json", "--addrs", cluster.addr(1)]);
         save.env("RAFTQ_TOKEN", cluster.ok(&["token", "add", role, "--role", role]));
         save.env("RAFTQ_CA", cluster.tls().join("ca.crt")).output().unwrap()

@@ -11,11 +11,10 @@ use raftq::jobs::command_setup::STDIN_BYTES_MAX;
 use raftq::jobs::job::{JobView, OUTPUT_BYTES_MAX, Status};
 use serde_json::{Value, json};
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, PATIENCE, until, write_executable};
 use crate::support::http;
 use crate::support::shell::{Said, ok, said, shell};
-
-const RAFTQ: &str = env!("CARGO_BIN_EXE_raftq");
 
 /// Runs a script as a job, and waits for it.
 fn run(cluster: &Cluster, flags: &[&str], script: &str) -> Said {
@@ -60,7 +59,7 @@ impl Drop for Own {
 fn restart_from_a_shell(cluster: &mut Cluster, before: &str, flags: &[&str]) -> Own {
     cluster.stop(1);
     let mut shell = Command::new("sh");
-    shell.args(["-c", &format!(r#"{before}; exec "$0" "$@""#), RAFTQ]);
+    shell.args(["-c", &format!(r#"{before}; exec "$0" "$@""#), raftq_binary()]);
     shell.args(cluster.node_command(1).get_args()).args(flags).current_dir(cluster.dir());
     let node = Own(shell
         .env("XDG_CONFIG_HOME", cluster.settings())
@@ -287,7 +286,7 @@ fn command_that_is_cancelled_has_the_time_it_asked_for_to_clean_up() {
 fn exec_worker_keeps_its_own_environment_and_tells_the_streams_apart() {
     let cluster = Cluster::start("exec", 1, &["--slots", "0"]);
     write_script(&cluster, "job", "#!/bin/sh\necho $GREETING $(cat); echo warning >&2; exit 3\n");
-    let mut worker = Command::new(RAFTQ);
+    let mut worker = Command::new(raftq_binary());
     worker.args(["--addrs", &cluster.addrs(), "worker", "--queue", "q", "--exec", "./job"]);
     worker
         .env("GREETING", "hello")

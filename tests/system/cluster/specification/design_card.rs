@@ -16,6 +16,7 @@ use raftq::{Job, blocking};
 use serde::de::IgnoredAny;
 
 use super::{start, submit};
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{PATIENCE, scratch};
 use crate::support::net_client::{Client, exchange, job, raft_heartbeat};
 use crate::support::net_node::{Files, LONG, Node, Plan};
@@ -159,7 +160,7 @@ impl ScriptCluster {
     fn run(&self, argument: &str) -> Output {
         Command::new(Path::new(ROOT).join("scripts/cluster.sh"))
             .arg(argument)
-            .env("RAFTQ", env!("CARGO_BIN_EXE_raftq"))
+            .env("RAFTQ", raftq_binary())
             .env("CLUSTER_DIR", self.dir.join("cluster"))
             .env("BASE_PORT", self.port.to_string())
             .env_remove("RAFTQ_ADDRS")

@@ -24,6 +24,7 @@ use raftq::wire::peer::PeerMessage;
 use raftq::wire::reads::Consistency;
 use tokio_util::codec::Decoder;
 
+use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::net_client::payload;
 use crate::support::raw::{Guest, encoded};
@@ -447,7 +448,7 @@ fn frozen_leader_costs_no_other_worker_its_jobs() {
     let mut ids = Vec::new();
     // Each worker contacts a different node first.
     let start_worker = |node| {
-        let mut worker = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        let mut worker = Command::new(raftq_binary());
         worker.args(["worker", "--addrs", cluster.addr(node), "--queue", "long", "--exec"]);
         worker.args(wait_for_done(&cluster)).env("XDG_CONFIG_HOME", cluster.settings());
         Worker(worker.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())

@@ -1,0 +1,89 @@
+//! Fixed workloads that check the simulator's coverage, or every case of one kind of fault.
+//!
+//! They need an optimized build, so `tests/simulation.rs` runs them with `raftq sim --trial`.
+
+use crate::sim::actors::access::Access;
+use crate::sim::checks::leases::LeaseCounts;
+use crate::sim::faults::Groups;
+use crate::sim::links::{bandwidth, matrix};
+use crate::sim::violation::Violation;
+use crate::sim::world::{Plan, World};
+use crate::sim::{hosts, links, scenarios};
+
+/// Runs the trial of this name, if there is one. Only `random-links` uses `seed` and `minutes`.
+pub(crate) fn run(name: &str, seed: u64, minutes: u64) -> Option<Result<(), Violation>> {
+    Some(match name {
+        "lease-coverage" => lease_coverage(),
+        "bulk-coverage" => bulk_coverage(),
+        "token-coverage" => token_coverage(),
+        "bulk-scenario" => scenarios::check_bulk_comparisons(),
+        "host-conditions" => hosts::run_every_condition(),
+        "link-states" => matrix::run_every_combination(),
+        "random-links" => links::run_random(seed, minutes),
+        "slow-link" => links::run_seeds(4, &bandwidth::crawl),
+        "full-uplink" => links::run_seeds(6, &bandwidth::restart_on_shared_uplink),
+        "slow-follower" => links::run_seeds(10, &bandwidth::slow_follower),
+        _ => return None,
+    })
+}
+
+fn plan(seed: u64) -> Plan {
+    Plan { seed, nodes: 3, groups: Groups::ALL, only: None }
+}
+
+/// Checks that the lease workload reaches every case.
+fn lease_coverage() -> Result<(), Violation> {
+    let mut counts = LeaseCounts::default();
+    let worlds = (0..200).map(|seed| World::new(plan(seed)));
+    for mut world in worlds.filter(|world| world.has_long_attempts) {
+        while world.round == 0 && world.step()? {}
+        counts.add(world.lease_counts());
+        let LeaseCounts {
+            grown, detached, adopted, expired, forgotten, started_at_most_once, ..
+        } = counts;
+        if ![grown, detached, adopted, expired, forgotten, started_at_most_once].contains(&0) {
+            return Ok(());
+        }
+    }
+    Err(format!("some cases were never reached: {counts:?}"))
+}
+
+/// Checks that bulk operations are compared, and releases checked, under faults.
+fn bulk_coverage() -> Result<(), Violation> {
+    let mut counts = LeaseCounts::default();
+    for seed in 0..20 {
+        let mut world = World::new(plan(seed));
+        while world.round == 0 && world.step()? {}
+        counts.add(world.lease_counts());
+        if counts.bulk_comparisons > 0 && counts.releases_checked > 0 {
+            return Ok(());
+        }
+    }
+    Err(format!("a check never ran: {counts:?}"))
+}
+
+/// Checks that the token workload reaches every case.
+fn token_coverage() -> Result<(), Violation> {
+    let mut reached = [false; 7];
+    for mut world in (0..60).map(|seed| World::new(plan(seed))) {
+        while let Some(Access { user, checker, .. }) = &world.access {
+            let counts = [
+                user.coverage.direct_writes,
+                user.coverage.forwarded_writes,
+                user.coverage.revocations,
+                user.coverage.rejected_as_revoked,
+                user.coverage.rejected_out_of_scope,
+                checker.signed_submits,
+                checker.isolated_checks,
+            ];
+            reached.iter_mut().zip(counts).for_each(|(case, count)| *case |= count > 0);
+            if !reached.contains(&false) {
+                return Ok(());
+            }
+            if !world.step()? {
+                break;
+            }
+        }
+    }
+    Err(format!("some cases were never reached: {reached:?}"))
+}
