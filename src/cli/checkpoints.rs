@@ -99,7 +99,7 @@ fn name(text: &str) -> Result<String, String> {
 
 /// Runs `step`, and returns the exit code.
 pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<u8, Failure> {
-    let attempt = Attempt { session, id: own_attempt("step")? };
+    let attempt = OwnAttempt { session, id: own_attempt("step")? };
     let claim = CheckpointWrite {
         call: fastrand::u64(1..),
         ..CheckpointWrite::new(attempt.id, Operation::ClaimStep, &args.name)
@@ -139,7 +139,7 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
 }
 
 pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Outcome {
-    let attempt = Attempt { session, id: own_attempt("cursor")? };
+    let attempt = OwnAttempt { session, id: own_attempt("cursor")? };
     let (client, name) = (session.async_client(), args.name.as_str());
     if let Some(value) = &args.value {
         if let Some(fault) = value_fault("cursor", name, value.len()) {
@@ -163,12 +163,12 @@ pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Out
 }
 
 /// The attempt that this process belongs to.
-struct Attempt<'a> {
+struct OwnAttempt<'a> {
     session: &'a Session,
     id: (JobId, Fence),
 }
 
-impl Attempt<'_> {
+impl OwnAttempt<'_> {
     /// Waits out an outage. A request that is invalid for this job fails the job.
     fn until_decided<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
     where

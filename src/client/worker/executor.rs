@@ -17,9 +17,9 @@ use crate::tasks;
 const LONG_TURN: Duration = Duration::from_millis(10);
 
 /// One attempt of a handler, including the delivery of its result.
-pub(super) type Attempt = BoxFuture<'static, ()>;
+pub(super) type AttemptFuture = BoxFuture<'static, ()>;
 
-pub(super) type Spawner = Box<dyn Fn(Attempt) + Send + Sync>;
+pub(super) type Spawner = Box<dyn Fn(AttemptFuture) + Send + Sync>;
 
 /// Runs `protocol` and the `attempts` that it starts, and drops `stop` when `shutdown` completes.
 ///
@@ -27,7 +27,7 @@ pub(super) type Spawner = Box<dyn Fn(Attempt) + Send + Sync>;
 /// therefore either calls `spawner` or polls the attempts itself.
 pub(super) async fn run<T: Send + 'static>(
     protocol: BoxFuture<'static, T>,
-    mut attempts: mpsc::UnboundedReceiver<Attempt>,
+    mut attempts: mpsc::UnboundedReceiver<AttemptFuture>,
     spawner: Option<Spawner>,
     shutdown: impl Future<Output = ()>,
     stop: oneshot::Sender<()>,

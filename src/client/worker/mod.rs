@@ -41,7 +41,7 @@ use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
-use crate::client::worker::executor::{Attempt, Spawner};
+use crate::client::worker::executor::{AttemptFuture, Spawner};
 use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
 use crate::client::worker::live_logs::LiveLogs;
 use crate::client::worker::monitoring::{OutageWarnings, log_failure};
@@ -388,7 +388,7 @@ struct WorkerLoop {
     abandoned: BTreeMap<Fence, WeakHandle>,
     is_stopping: Arc<AtomicBool>,
     /// New attempts for the executor. Bounded by the number of running and abandoned handlers.
-    started: mpsc::UnboundedSender<Attempt>,
+    started: mpsc::UnboundedSender<AttemptFuture>,
     /// Bounded by the number of running and abandoned handlers.
     ended: mpsc::UnboundedSender<(Fence, Outcome)>,
     /// Signals that a handler has pending updates.

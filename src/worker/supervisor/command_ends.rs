@@ -8,7 +8,7 @@ use crate::types::{Fence, JobId};
 use crate::worker::clock::Moment;
 use crate::worker::guard_protocol::Event;
 use crate::worker::supervisor::signalled_commands::STOP_SIGNAL_WAIT;
-use crate::worker::supervisor::{Attempt, NO_LEASE, Stage, Supervisor};
+use crate::worker::supervisor::{NO_LEASE, Stage, SupervisedAttempt, Supervisor};
 
 impl Supervisor {
     pub(super) fn handle_guard_event(&mut self, event: Event, now: Moment) {
@@ -51,7 +51,7 @@ impl Supervisor {
     /// Resolves commands that were killed by a signal. Their jobs are released if the worker is
     /// stopping. Otherwise the attempts fail.
     pub(super) fn settle_signalled(&mut self, now: Moment) {
-        let is_due = |attempt: &Attempt| match attempt.stage {
+        let is_due = |attempt: &SupervisedAttempt| match attempt.stage {
             Stage::Signalled(_, until) => self.stop.is_some() || until <= now,
             Stage::Pending(_) | Stage::Running | Stage::Ending | Stage::Killed { .. } => false,
         };

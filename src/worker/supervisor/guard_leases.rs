@@ -11,9 +11,11 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard_protocol::{Order, Prolong};
 use crate::worker::supervisor::guard_watchdog::Due;
-use crate::worker::supervisor::{Action, Attempt, LAPSE_TIMEOUT, NO_LEASE, Stage, Supervisor};
+use crate::worker::supervisor::{
+    Action, LAPSE_TIMEOUT, NO_LEASE, Stage, SupervisedAttempt, Supervisor,
+};
 
-impl Attempt {
+impl SupervisedAttempt {
     fn is_ending(&self) -> bool {
         matches!(self.stage, Stage::Ending)
     }
@@ -69,12 +71,13 @@ impl Supervisor {
 
     pub(super) fn watch_guard(&mut self, now: Moment) {
         self.kill_commands(|it| it.is_ending() && it.overdue_at.is_some_and(|at| at <= now));
-        let ends_with_worker_lease = || self.attempts.values().any(Attempt::ends_with_worker_lease);
+        let ends_with_worker_lease =
+            || self.attempts.values().any(SupervisedAttempt::ends_with_worker_lease);
         self.lapse_deadline = self.lapse_deadline.filter(|_| ends_with_worker_lease());
         if self.lapse_deadline.take_if(|end| *end <= now).is_some() {
-            self.enforce(Attempt::ends_with_worker_lease, now);
+            self.enforce(SupervisedAttempt::ends_with_worker_lease, now);
         }
-        let is_ending = || self.attempts.values().any(Attempt::is_ending);
+        let is_ending = || self.attempts.values().any(SupervisedAttempt::is_ending);
         match self.guard.due(self.attempts.is_empty(), is_ending, now) {
             Some(Due::Ask) => self.order_lease(),
             // A stalled guard's lease has expired, so it would kill the ordinary commands anyway.
@@ -84,7 +87,7 @@ impl Supervisor {
                 },
                 now,
             ),
-            Some(Due::Kill) => self.enforce(Attempt::is_ending, now),
+            Some(Due::Kill) => self.enforce(SupervisedAttempt::is_ending, now),
             Some(Due::Start) if self.stop.is_none() => self.actions.push(Action::StartGuard),
             Some(Due::Start) | None => {}
         }
@@ -93,15 +96,17 @@ impl Supervisor {
     /// Returns whether the guard has a leased command that it would keep running if it resumed now.
     pub(super) fn must_spare_guard(&self, now: Moment) -> bool {
         let running = self.attempts.values().filter(|it| matches!(it.stage, Stage::Running));
-        running.filter_map(Attempt::overtime).any(|it| now < self.guard_lease.after(it.stop))
+        running
+            .filter_map(SupervisedAttempt::overtime)
+            .any(|it| now < self.guard_lease.after(it.stop))
     }
 
     /// Kills an unresponsive guard, or only the commands that `must_end`.
-    fn enforce(&mut self, must_end: fn(&Attempt) -> bool, now: Moment) {
+    fn enforce(&mut self, must_end: fn(&SupervisedAttempt) -> bool, now: Moment) {
         if self.must_spare_guard(now) { self.kill_commands(must_end) } else { self.kill_guard() }
     }
 
-    fn kill_commands(&mut self, must_end: impl Fn(&Attempt) -> bool) {
+    fn kill_commands(&mut self, must_end: impl Fn(&SupervisedAttempt) -> bool) {
         if !self.guard.is_up() {
             return;
         }
@@ -122,7 +127,7 @@ impl Supervisor {
 
     pub(super) fn commands_killed(&mut self, fences: &[Fence]) {
         for fence in fences {
-            if let Some(Attempt { stage: Stage::Killed { is_gone }, .. }) =
+            if let Some(SupervisedAttempt { stage: Stage::Killed { is_gone }, .. }) =
                 self.attempts.get_mut(fence)
             {
                 *is_gone = true;
@@ -135,7 +140,8 @@ impl Supervisor {
     pub(super) fn return_killed(&mut self, now: Moment) {
         let starts_expire_at = self.last_start.after(Duration::from_millis(LEASE_MS_MIN));
         if self.guard.is_stalled() && starts_expire_at <= now {
-            let is_gone = |it: &Attempt| matches!(it.stage, Stage::Killed { is_gone: true });
+            let is_gone =
+                |it: &SupervisedAttempt| matches!(it.stage, Stage::Killed { is_gone: true });
             let gone = self.attempts.iter().filter(|(_, it)| is_gone(it)).map(|(fence, _)| *fence);
             gone.collect::<Vec<_>>().into_iter().for_each(|it| self.return_interrupted(it, None));
         }

@@ -95,7 +95,7 @@ pub(crate) enum Action {
 
 /// An attempt that has a slot.
 #[derive(Debug)]
-struct Attempt {
+struct SupervisedAttempt {
     job: JobId,
     /// The job's time between `SIGTERM` and `SIGKILL`.
     kill_after_ms: Option<u64>,
@@ -110,7 +110,7 @@ struct Attempt {
     stage: Stage,
 }
 
-impl Attempt {
+impl SupervisedAttempt {
     fn kill_after(&self) -> Option<Duration> {
         self.kill_after_ms.map(Duration::from_millis)
     }
@@ -148,7 +148,7 @@ pub(crate) struct Supervisor {
     overrun: Duration,
     /// The command to run for each payload. `None` if the jobs are commands.
     exec: Option<Vec<String>>,
-    attempts: BTreeMap<Fence, Attempt>,
+    attempts: BTreeMap<Fence, SupervisedAttempt>,
     /// The attempts in `Stage::Pending`.
     pending: BTreeSet<Fence>,
     guard: GuardWatchdog,
@@ -318,7 +318,7 @@ impl Supervisor {
                 // is also empty if the cluster has ended the incarnation, and then says nothing
                 // about leased attempts. The leader reports their withdrawal instead.
                 for fence in missing {
-                    if self.attempts.get(&fence).and_then(Attempt::overtime).is_none() {
+                    if self.attempts.get(&fence).and_then(SupervisedAttempt::overtime).is_none() {
                         self.protocol.withdraw(fence, Abandoned::Cancelled, now);
                     }
                 }
@@ -378,7 +378,7 @@ impl Supervisor {
         if let Some(deaths) = self.deaths.remove(&fence).filter(|_| self.trials.now.is_none()) {
             self.trials.now = Probation::of(fence, deaths, self.last_start, now);
         }
-        let attempt = Attempt {
+        let attempt = SupervisedAttempt {
             job,
             kill_after_ms: start.setup.kill_after_ms,
             lease_ms: start.lease_ms,

@@ -8,7 +8,7 @@ use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
 use crate::worker::guard_protocol::Order;
 use crate::worker::supervisor::saved_reports::SavedReports;
-use crate::worker::supervisor::{Action, Attempt, Stage, Supervisor};
+use crate::worker::supervisor::{Action, Stage, SupervisedAttempt, Supervisor};
 
 /// Minimum cleanup time for a command, regardless of the grace period.
 const CLEANUP_MIN: Duration = Duration::from_millis(500);
@@ -41,12 +41,12 @@ pub(in crate::worker) struct StepWindow {
 
 impl Stop {
     /// Returns when a command gets `SIGTERM`, unless its steps finish earlier.
-    pub(super) fn term_at(self, attempt: &Attempt) -> Moment {
+    pub(super) fn term_at(self, attempt: &SupervisedAttempt) -> Moment {
         let window = self.step_window(attempt);
         if attempt.awaits_steps { window.end } else { window.start }
     }
 
-    fn step_window(self, attempt: &Attempt) -> StepWindow {
+    fn step_window(self, attempt: &SupervisedAttempt) -> StepWindow {
         let (start, kill) = self.signals(attempt.kill_after());
         StepWindow { start, end: start.after(kill.since(start) / 2) }
     }
