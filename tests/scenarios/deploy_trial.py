@@ -21,6 +21,10 @@ DEPLOYS = 3
 GRACE_SECONDS = 2
 WAIT_SECONDS_MAX = 300
 
+# A shell step starts several processes. With 100 scripts at once on two cores, a one-second step
+# takes longer than the half of `kill_after` that it is promised.
+CONCURRENT_SCRIPTS = 10
+
 
 def interface(name: str, options: argparse.Namespace) -> Library:
     """Returns a worker that runs all jobs at once."""
@@ -49,11 +53,11 @@ def wait_for_run(jobs: list[Job], count: int) -> None:
         until(f"run {count} of {job.id}", lambda job=job: runs(job) >= count, WAIT_SECONDS_MAX)
 
 
-def trial(name: str, options: argparse.Namespace) -> bool:
-    started = time.monotonic()
+def run_jobs(name: str, count: int, options: argparse.Namespace) -> list[tuple[int, int]]:
+    """Returns each job's numbers of interruptions and of repeated steps."""
     with World(existing(options.raftq), interface(name, options)) as world:
         world.cluster()
-        jobs = [submit(world, name) for _ in range(options.jobs)]
+        jobs = [submit(world, name) for _ in range(count)]
         for deploy in range(1, DEPLOYS + 1):
             worker = world.worker(grace=GRACE_SECONDS)
             wait_for_run(jobs, deploy)
@@ -61,8 +65,14 @@ def trial(name: str, options: argparse.Namespace) -> bool:
             os.kill(worker.pid, signal.SIGTERM)
         world.worker()
         until("the jobs finish", lambda: is_drained(world), WAIT_SECONDS_MAX)
-        repeated = sum(judge(world, job, STEPS)[1] for job in jobs)
-        interruptions = [runs(job) - 1 for job in jobs]
+        return [(runs(job) - 1, judge(world, job, STEPS)[1]) for job in jobs]
+
+
+def trial(name: str, options: argparse.Namespace) -> bool:
+    started, jobs = time.monotonic(), []
+    while left := options.jobs - len(jobs):
+        jobs += run_jobs(name, min(left, CONCURRENT_SCRIPTS) if name == "shell" else left, options)
+    interruptions, repeated = [count for count, _ in jobs], sum(count for _, count in jobs)
     has_passed = not repeated and set(interruptions) == {DEPLOYS}
     print(
         f"{name}: {len(jobs)} jobs of {STEPS} steps, {DEPLOYS} deploys,",
