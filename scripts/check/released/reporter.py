@@ -24,7 +24,8 @@ class _Result(unittest.TestResult):
     def rows(self) -> Iterator[dict[str, object]]:
         failures: dict[str, list[str]] = {name: [] for name in self.started}
         for test, trace in self.errors + self.failures:
-            failures.setdefault(_name(test), []).append(trace)
+            # The id lets an exception apply to only some subtests.
+            failures.setdefault(_name(test), []).append(f"{test.id()}\n{trace}")
         for test in self.unexpectedSuccesses:
             failures[_name(test)].append("unexpected success")
         skipped = {_name(test): reason for test, reason in self.skipped}

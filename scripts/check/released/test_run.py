@@ -95,7 +95,7 @@ class Reporters(unittest.TestCase):
         expected = {
             "test_a.A.test_passes": [],
             "test_a.A.test_skips": "why",
-            "test_a.A.test_subtests": ["first", "second"],
+            "test_a.A.test_subtests": ["[first]", "[second]"],
             "setUpClass (test_a.B)": ["setup"],
             "unittest.loader._FailedTest.test_b": ["No module named"],
         }
