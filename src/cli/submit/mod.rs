@@ -9,6 +9,8 @@ mod csv_rows;
 pub(super) mod here;
 mod json_objects;
 pub(super) mod local_options;
+#[cfg(test)]
+mod option_tests;
 mod output_files;
 mod past_start_times;
 mod payload_template;
