@@ -424,6 +424,7 @@ impl WorkerLoop {
                     protocol.note_steps(*fence, running.hold.close_steps(now));
                 }
             }
+            self.finish_returned(&mut protocol, now);
             for order in protocol.step(now) {
                 match order {
                     Order::Call { ask, request, timeout } => {
@@ -481,6 +482,18 @@ impl WorkerLoop {
                 }
                 () = shutdown => protocol.stop(clock::now().after(self.grace)),
                 () = timer => timer_at = Moment::NEVER,
+            }
+        }
+    }
+
+    /// A handler that has returned keeps its outcome. An abort only ends the wait for its steps.
+    fn finish_returned(&mut self, protocol: &mut WorkerProtocol, now: Moment) {
+        for fence in protocol.due_aborts(now) {
+            if let Some(context) = self.running.get(&fence).map(|it| it.hold.context())
+                && let Some((mut verdict, next)) = context.scope().take_outcome()
+            {
+                context.add_log_to(&mut verdict);
+                self.finish(fence, Outcome::Finished((verdict, next)), protocol, now);
             }
         }
     }

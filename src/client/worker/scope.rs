@@ -10,6 +10,8 @@ use std::time::Duration;
 use crate::client::clock;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::Steps;
+use crate::jobs::job::Verdict;
+use crate::jobs::next_step::NextStep;
 
 /// How long a shutdown waits after the last step, in case the handler has nothing left to do.
 const RETURN_TIME: Duration = Duration::from_millis(100);
@@ -43,6 +45,8 @@ struct State {
     /// The grace period is over or the handler has returned, so only nested steps start.
     is_closed: bool,
     has_returned: bool,
+    /// What the handler has returned, while the attempt waits for its steps.
+    outcome: Option<(Verdict, NextStep)>,
     /// A step was held back, so the attempt has no result.
     is_incomplete: bool,
     /// The end of [`RETURN_TIME`].
@@ -87,12 +91,16 @@ impl Scope {
     }
 
     /// Runs a handler, and then waits up to `kill_after` for its running steps.
-    pub(super) async fn run<T>(&self, handler: impl Future<Output = T>) -> T {
+    pub(super) async fn run(
+        &self,
+        handler: impl Future<Output = (Verdict, NextStep)>,
+    ) -> (Verdict, NextStep) {
         let result = self.run_as(Caller::Handler, handler).await;
         if self.state().is_incomplete {
             // The handler has given up on a step that was held back. The worker will abandon it.
             return pending().await;
         }
+        self.state().outcome = Some(result);
         let settled = poll_fn(|cx| {
             let mut state = self.state();
             (state.is_closed, state.has_returned) = (true, true);
@@ -100,7 +108,15 @@ impl Scope {
             if state.running > 0 { Poll::Pending } else { Poll::Ready(()) }
         });
         clock::within(clock::now().after(self.kill_after), settled).await;
-        result
+        match self.take_outcome() {
+            Some(outcome) => outcome,
+            None => pending().await,
+        }
+    }
+
+    /// Takes the outcome of a handler that has returned. The caller must end the attempt.
+    pub(super) fn take_outcome(&self) -> Option<(Verdict, NextStep)> {
+        self.state().outcome.take()
     }
 
     /// Attributes the steps that `code` calls to `caller`.
@@ -147,7 +163,7 @@ impl Scope {
             Some((caller, _)) => caller == Caller::Step,
             // A step may be waiting for this task. Only early steps count, or else overlapping
             // parallel steps would admit each other forever.
-            None => state.running_early > 0 && !state.has_returned,
+            None => state.running_early > 0,
         };
         if state.is_closed && !may_be_nested {
             state.is_incomplete = true;

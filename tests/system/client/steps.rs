@@ -327,6 +327,53 @@ async fn an_attempt_waits_only_kill_after_for_a_spawned_step() {
 }
 
 #[tokio::test]
+async fn a_handler_that_has_returned_keeps_its_outcome_through_an_abort() {
+    let ((_cluster, client), events) = (start("rust-kept-outcome"), Events::default());
+    let worker = worker(&client, &events, |job, name, events| async move {
+        let (own_events, own_name) = (events.clone(), name.clone());
+        let work = move || {
+            own_events.add(&own_name);
+            pending::<Result<(), Failure>>()
+        };
+        tokio::spawn(async move { job.step("endless", work).await });
+        events.until(&name).await;
+        events.add(&format!("!returned {name}"));
+        Ok(())
+    });
+    let Running(stop, _stopped) = Running::start(worker.grace(Duration::ZERO));
+    let once = submit(&client, job("once").at_most_once().kill_after(HOUR)).await;
+    let timed =
+        submit(&client, job("timed").timeout(Duration::from_secs(4)).kill_after(HOUR)).await;
+    assert_eq!(finished(&client, timed).await.status, Status::Completed);
+    events.until("!returned once").await;
+    stop.send(()).unwrap();
+    assert_eq!(finished(&client, once).await.status, Status::Completed);
+}
+
+#[tokio::test]
+async fn a_failed_attempt_lets_its_running_step_spawn_nested_steps() {
+    let ((_cluster, client), events) = (start("rust-late-nested"), Events::default());
+    let worker = worker(&client, &events, |job, name, events| async move {
+        let (own_job, own_events) = (job.clone(), events.clone());
+        let outer = || async move {
+            own_events.add("outer");
+            own_events.until("!failed").await;
+            tokio::spawn(async move { own_events.step(&own_job, name, "outer").await })
+                .await
+                .unwrap()
+        };
+        tokio::spawn(async move { job.step("outer", outer).await });
+        events.until("outer").await;
+        events.add("!failed");
+        Err(Failure::new("another step has failed"))
+    });
+    let _running = Running::start(worker);
+    let id = submit(&client, job("inner").kill_after(HOUR)).await;
+    assert_eq!(finished(&client, id).await.status, Status::Failed);
+    assert_eq!(saved(&client, id).await, ["inner", "outer"]);
+}
+
+#[tokio::test]
 async fn a_step_that_is_dropped_during_its_save_can_be_called_again() {
     let ((_cluster, client), events) = (start("rust-dropped-save"), Events::default());
     let worker = worker(&client, &events, |job, _, events| async move {
