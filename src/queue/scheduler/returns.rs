@@ -29,7 +29,8 @@ pub(super) type Returners = BTreeSet<(Incarnation, WorkerId)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Returns {
-    jobs: BTreeMap<JobId, Returners>,
+    /// Each job's free delays at its last assignment, and the workers.
+    jobs: BTreeMap<JobId, (u32, Returners)>,
     /// The total size of the sets.
     count: usize,
     /// The job that was last checked for having finished.
@@ -40,8 +41,8 @@ impl Returns {
     /// Takes the workers that have returned a job, including that of its last attempt.
     pub(super) fn take(&mut self, job: &Job) -> Option<Returners> {
         let run = job.run.as_ref()?;
-        let mut workers = self.remove(job.id);
-        if was_returned(job) {
+        let (delays, mut workers) = self.remove(job.id).unzip();
+        if was_returned(job, delays) {
             workers.get_or_insert_default().insert((run.incarnation, run.worker.clone()));
         }
         workers
@@ -49,11 +50,15 @@ impl Returns {
 
     /// Stores the result of [`Returns::take`]. If there is no room, the jobs with the highest ids
     /// are forgotten, so that the others still get through all workers.
-    pub(super) fn put(&mut self, job: JobId, workers: Returners) {
+    pub(super) fn put(&mut self, job: &Job, workers: Returners) {
+        self.insert(job.id, job.extra.as_ref().map_or(0, |extra| extra.put_off), workers);
+    }
+
+    fn insert(&mut self, job: JobId, delays: u32, workers: Returners) {
         self.count += workers.len();
-        self.jobs.insert(job, workers);
+        self.jobs.insert(job, (delays, workers));
         while self.count > RETURNS_MAX
-            && let Some((_, workers)) = self.jobs.pop_last()
+            && let Some((_, (_, workers))) = self.jobs.pop_last()
         {
             self.count -= workers.len();
         }
@@ -72,13 +77,13 @@ impl Returns {
         }
     }
 
-    fn remove(&mut self, job: JobId) -> Option<Returners> {
-        self.jobs.remove(&job).inspect(|workers| self.count -= workers.len())
+    fn remove(&mut self, job: JobId) -> Option<(u32, Returners)> {
+        self.jobs.remove(&job).inspect(|(_, workers)| self.count -= workers.len())
     }
 }
 
 /// Returns whether a job's last attempt was a return. A wrong `true` only changes a preference.
-fn was_returned(job: &Job) -> bool {
+fn was_returned(job: &Job, delays_before: Option<u32>) -> bool {
     let Some(extra) = &job.extra else { return false };
     let Some(error) = extra.past.back().map(|last| &last.error) else { return false };
     // A delay would fail such a job, so it is returned as unstarted.
@@ -87,7 +92,8 @@ fn was_returned(job: &Job) -> bool {
     }
     // Python puts its phrase last, where the history may have cut it off.
     let may_be_cut = error.len() + size_of::<char>() > PAST_ERROR_BYTES_MAX;
-    extra.put_off > 0 && (may_be_cut || PHRASES.iter().any(|phrase| error.contains(phrase)))
+    let was_delayed = extra.put_off > 0 && Some(extra.put_off) != delays_before;
+    was_delayed && (may_be_cut || PHRASES.iter().any(|phrase| error.contains(phrase)))
 }
 
 #[cfg(test)]
@@ -101,7 +107,7 @@ mod tests {
         let half: Returners =
             (0..).map(|it| (Incarnation(it), name.clone())).take(RETURNS_MAX / 2).collect();
         for number in [3, 1, 2, 4] {
-            returns.put(JobId([number; 16]), half.clone());
+            returns.insert(JobId([number; 16]), 1, half.clone());
         }
         assert!(returns.jobs.keys().eq(&[JobId([1; 16]), JobId([2; 16])]));
         assert_eq!(returns.count, RETURNS_MAX);

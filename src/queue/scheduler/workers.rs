@@ -241,7 +241,8 @@ impl<'a> Workers<'a> {
         job: JobId,
         size: &Size,
     ) -> Option<&'a Worker> {
-        let returners = self.memory.returns.take(self.machine.job(job)?)?;
+        let job = self.machine.job(job)?;
+        let returners = self.memory.returns.take(job)?;
         let found = self.search(pool, &Point::of(size), &returners);
         self.memory.returns.put(job, returners);
         found

@@ -66,6 +66,15 @@ fn only_a_return_avoids_its_worker() {
 }
 
 #[test]
+fn a_failure_after_a_return_is_no_return() {
+    let mut fleet = with_canary(1, 8);
+    let job = fleet.submit("q", Options { retries: 2, backoff_ms: 0, ..Options::default() });
+    assert_eq!(attempt(&mut fleet, job, UNKNOWN, DELAY), "old0");
+    let error = "a long error ".repeat(100);
+    assert_eq!([(); 2].map(|()| attempt(&mut fleet, job, &error, NextStep::Usual)), ["canary"; 2]);
+}
+
+#[test]
 fn a_returned_job_goes_back_if_it_fits_nowhere_else() {
     for slots in [1, 2] {
         let mut fleet = with_canary(1, slots);
