@@ -8,10 +8,12 @@ use raftq::sim::history::job_model::{Cancelled, JobModel, Op, Reported, Seen, Su
 use raftq::sim::history::linearizability::STEPS_MAX;
 use raftq::sim::history::{Checked, Record, check_jobs};
 
+use crate::size::sample_or_full;
+
 /// Number of histories per run. `RAFTQ_HISTORIES` overrides it.
 fn histories() -> u64 {
     let number = std::env::var("RAFTQ_HISTORIES").ok().and_then(|text| text.parse().ok());
-    number.unwrap_or(if cfg!(debug_assertions) { 60 } else { 500 })
+    number.unwrap_or(sample_or_full(16, 500))
 }
 
 fn shape(seed: u64, operations: usize) -> Shape {
@@ -48,9 +50,13 @@ fn histories_of_a_real_machine_are_linearizable() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 fn long_histories_of_one_job_take_no_time() {
-    for (jobs, operations, clients) in
-        [(1, 2000, 5), (1, 10_000, 5), (10, 10_000, 30), (100, 10_000, 30), (1000, 100_000, 30)]
-    {
+    for (jobs, operations, clients) in [
+        (1, 2000, 5),
+        (1, 10_000, 5),
+        (10, 10_000, 30),
+        (100, 10_000, 30),
+        (1000, sample_or_full(10_000, 100_000), 30),
+    ] {
         let shape = Shape { seed: 5, operations, jobs, clients, unknown_percent: 2 };
         let records = history(shape);
         let began = Instant::now();

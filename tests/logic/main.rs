@@ -25,5 +25,7 @@ mod memory;
 mod payloads;
 mod raft;
 mod replica;
+#[path = "../../src/queue/tests/size.rs"]
+mod size;
 mod storage;
 mod wire;

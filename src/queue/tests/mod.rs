@@ -19,5 +19,6 @@ mod properties;
 mod reads;
 pub(super) mod rig;
 mod scheduler;
+mod size;
 mod tokens;
 mod workers;

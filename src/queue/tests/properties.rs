@@ -28,6 +28,7 @@ use crate::queue::machine::{Applied, Machine};
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::tests::builders::{id, queue, tags, verdict, worker};
 use crate::queue::tests::rig::{records, restored};
+use crate::queue::tests::size::sample_or_full;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Millis, QueueName, Tag, UniqueKey,
     WorkerId,
@@ -447,7 +448,7 @@ pub(crate) fn check_reasons(machine: &Machine) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sample_or_full(60, 200), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn machine_is_consistent_after_every_entry(ops in ops()) {

@@ -11,6 +11,8 @@ use raftq::jobs::text_search::IdPart;
 use raftq::types::JobId;
 use serde_json::json;
 
+use crate::size::sample_or_full;
+
 /// A reader that returns one byte at a time.
 struct Drip<'a>(&'a [u8]);
 
@@ -302,7 +304,7 @@ fn noise(rng: &mut fastrand::Rng) -> String {
 #[test]
 fn arguments_round_trip_in_any_file_encoding() {
     let table = csv(&["{p}", "{a?}", "{b?}"]);
-    for seed in 0..60 {
+    for seed in 0..sample_or_full(15, 60) {
         let rng = &mut fastrand::Rng::with_seed(seed);
         let rows: Vec<_> = (0..3).map(|_| vec!["x".to_owned(), noise(rng), noise(rng)]).collect();
         let objects: Vec<_> = rows.iter().map(|row| json!({ "command": row })).collect();

@@ -17,6 +17,8 @@ use raftq::storage::snapshot::{SnapshotFile, Snapshots, Source};
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
 
+use crate::size::sample_or_full;
+
 const NODE: NodeId = NodeId(1);
 
 /// With at most this many unsynced writes, every subset is tried.
@@ -429,7 +431,7 @@ fn failed_write_or_sync_is_final() {
         (Calls::Writes, Fault::Full),
     ];
     let check = |calls, fault| {
-        for n in 1..=200 {
+        for n in (1..=200).step_by(sample_or_full(13, 1)) {
             let disk = Memory::default();
             let node = Node::start(&disk).unwrap();
             disk.fail_at_of(calls, n - 1, fault);

@@ -12,6 +12,7 @@ use raftq::storage::recover::{Recovery, recover};
 use raftq::types::{Index, NodeId, Term};
 
 use super::support::{SALT, SEGMENT_BYTES, append, batch, entry, options, start};
+use crate::size::sample_or_full;
 
 fn entries(from: u64, to: u64, term: u64) -> Vec<Entry> {
     (from..=to).map(|index| entry(index, term)).collect()
@@ -394,6 +395,6 @@ fn lives(seed: u64) -> u64 {
 
 #[test]
 fn random_crashes_keep_acknowledged_entries() {
-    let released = (0..400).map(lives).max().unwrap();
+    let released = (0..sample_or_full(80, 400)).map(lives).max().unwrap();
     assert!(released > 20, "at most {released} entries were released in a life");
 }

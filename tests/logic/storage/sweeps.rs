@@ -17,6 +17,8 @@ use raftq::storage::recover::recover;
 use raftq::storage::snapshot::{SnapshotError, Snapshots};
 use raftq::types::{Index, NodeId, Term};
 
+use crate::size::sample_or_full;
+
 const SEGMENT_BYTES: u64 = 16 << 10;
 
 /// Minimum size of the swept log.
@@ -283,8 +285,8 @@ fn flip_all(world: &World, slice: usize) -> (u64, u64) {
 #[test]
 fn every_flipped_bit_of_a_log_is_refused_or_in_the_last_record() {
     for former in FORMERS {
-        let (refused, _cut) = flip_all(&World::new(false, former), 977);
-        assert!(refused > 400, "{former:?}: {refused} refused");
+        let (refused, _cut) = flip_all(&World::new(false, former), sample_or_full(7817, 977));
+        assert!(refused > sample_or_full(50, 400), "{former:?}: {refused} refused");
     }
 }
 
@@ -298,7 +300,7 @@ fn flipped_last_record_is_cut_and_a_sealed_one_is_refused() {
         let records: Vec<Spot> = world.spots.iter().rev().take(2).copied().collect();
         let (mut refused, mut cut) = (0, 0);
         for spot in &records {
-            let bits = (spot.from * 8..spot.to * 8).step_by(step(13));
+            let bits = (spot.from * 8..spot.to * 8).step_by(step(sample_or_full(101, 13)));
             for bit in bits {
                 let changed = world.disk.copy();
                 changed
@@ -333,8 +335,10 @@ fn truncate_all(world: &World) {
         let end = world.end(segment);
         let between = world.spots.iter().filter(|spot| spot.segment == segment).map(|spot| spot.to);
         let around = [end + 1, end + HEADER_BYTES - 1, end + HEADER_BYTES];
-        let lengths_here =
-            (0..SEGMENT_BYTES as usize).step_by(step(61)).chain(between).chain(around);
+        let lengths_here = (0..SEGMENT_BYTES as usize)
+            .step_by(step(sample_or_full(487, 61)))
+            .chain(between.step_by(step(sample_or_full(4, 1))))
+            .chain(around);
         for length in lengths_here.filter(|length| *length < SEGMENT_BYTES as usize) {
             let changed = world.disk.copy();
             changed.damage(&segment_name(segment), |bytes| bytes.truncate(length));
@@ -363,7 +367,7 @@ fn zeroed_tail_of_every_length_leaves_every_whole_record() {
 fn zero_tails(world: &World) {
     let last = world.last_segment();
     let bytes = world.bytes(last);
-    for from in (0..world.end(last)).step_by(step(31)) {
+    for from in (0..world.end(last)).step_by(step(sample_or_full(251, 31))) {
         let changed = world.disk.copy();
         changed.damage(&segment_name(last), |bytes| bytes[from..].fill(0));
         // Zeroing bytes that were already zero loses nothing.

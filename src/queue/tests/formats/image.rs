@@ -15,6 +15,7 @@ use crate::queue::snapshot::image::{ImageError, RECORD_BYTES_MAX};
 use crate::queue::snapshot::restore::Restore;
 use crate::queue::tests::builders::{id, pair, payload, queue, registration, update, worker};
 use crate::queue::tests::rig::{Rig, records, restore};
+use crate::queue::tests::size::sample_or_full;
 use crate::types::{CronName, Index, Millis, Tag, UniqueKey};
 
 /// A machine that contains every kind of state.
@@ -335,7 +336,7 @@ fn restore_two_endings_or_two_waiting_jobs_in_one_place_is_refused() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sample_or_full(200, 1_000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn restore_never_panics(

@@ -9,6 +9,7 @@ use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
 use crate::queue::tests::builders::{command_with, pair, queue};
 use crate::queue::tests::rig::Rig;
+use crate::queue::tests::size::sample_or_full;
 use crate::types::{JobId, Level, Millis};
 
 /// Returns an id whose order is unrelated to `number`.
@@ -67,7 +68,7 @@ fn finish(rig: &mut Rig) {
 #[test]
 fn result_equals_that_of_one_entry() {
     crate::seeded_bugs::plant_for_test();
-    for seed in 0..3 {
+    for seed in 0..sample_or_full(1, 3) {
         let mut rng = seed << 32;
         let (mut stepwise, all) = with_jobs(900, |number| {
             let after_failed = [AfterFailed::Fail, AfterFailed::Cancel, AfterFailed::Run]

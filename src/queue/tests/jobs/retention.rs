@@ -7,6 +7,7 @@ use crate::jobs::queue_rules::{QueueChange, RULE_KEEPS_MS, Retain};
 use crate::queue::job::{ENDING_BYTES, weight};
 use crate::queue::tests::builders::{command, id, payload, queue, registration, update};
 use crate::queue::tests::rig::{Rig, restored};
+use crate::queue::tests::size::sample_or_full;
 use crate::types::{Fence, Millis};
 
 fn limits() -> Limits {
@@ -250,7 +251,7 @@ fn model(past: &mut Vec<Past>, rules: &[Option<Retain>; 2], now: u64) {
 
 #[test]
 fn rules_keep_what_a_naive_model_keeps() {
-    for seed in 0..60 {
+    for seed in 0..sample_or_full(10, 60) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut rig = Rig::new();
         rig.register_commands("w", 4);

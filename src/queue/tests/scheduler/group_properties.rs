@@ -17,6 +17,7 @@ use crate::queue::tests::builders::{id, queue};
 use crate::queue::tests::properties::{Op, check_reasons, op, run};
 use crate::queue::tests::rig::{records, restored};
 use crate::queue::tests::scheduler::groups::{member, rig};
+use crate::queue::tests::size::sample_or_full;
 use crate::types::{GroupName, JobId, Level, QueueName};
 
 type Key = (QueueName, GroupName);
@@ -117,7 +118,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sample_or_full(30, 150), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn every_start_obeys_the_limit_rate_order_and_hold_of_its_group(ops in ops()) {

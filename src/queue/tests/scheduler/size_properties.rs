@@ -19,6 +19,7 @@ use crate::queue::scheduler::{PATIENCE_MS, Proposed, reservations, schedule};
 use crate::queue::tests::builders::{id, number, queue, tags};
 use crate::queue::tests::rig::restored;
 use crate::queue::tests::scheduler::fleet::{Fleet, Host, in_group, sized};
+use crate::queue::tests::size::sample_or_full;
 use crate::types::{QueueName, Tag};
 
 static QUEUES: [&str; 3] = ["a", "b", "c"];
@@ -219,7 +220,7 @@ fn chosen(machine: &Machine) -> Vec<Pair> {
 
 #[test]
 fn sized_jobs_start_as_the_naive_scheduler_chooses() {
-    for seed in 0..16 {
+    for seed in 0..sample_or_full(3, 16) {
         println!("seed {seed}");
         run(seed, false, |machine| {
             let words = |pairs: Vec<Pair>| -> Vec<_> {
@@ -232,7 +233,7 @@ fn sized_jobs_start_as_the_naive_scheduler_chooses() {
 
 #[test]
 fn only_a_reservation_keeps_a_job_of_any_queue_or_group_from_room_that_it_fits() {
-    for seed in 0..12 {
+    for seed in 0..sample_or_full(2, 12) {
         println!("seed {seed}");
         run(seed, true, |machine| {
             let pairs = chosen(machine);

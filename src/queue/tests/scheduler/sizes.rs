@@ -12,6 +12,7 @@ use crate::queue::step_counter;
 use crate::queue::tests::builders::{id, number};
 use crate::queue::tests::rig::{NONE, Rig};
 use crate::queue::tests::scheduler::fleet::{Fleet, host, in_group, sized};
+use crate::queue::tests::size::sample_or_full;
 use crate::types::Level;
 
 fn mem(mib: u64) -> Options {
@@ -241,7 +242,8 @@ fn waiting_jobs_cost_nothing_each() {
         ("unknown names", |n| ("gpu".into(), sized(1, &[(&format!("licence_{n}"), 1)]))),
     ];
     for (name, job) in backlogs {
-        let (few, many) = (steps(200, 1000, job), steps(600, 10_000, job));
+        let few = steps(200, 1000, job);
+        let many = if sample_or_full(false, true) { steps(600, 10_000, job) } else { few };
         println!("{name}: {few:?} {many:?}");
         assert!(many[0] <= 100, "{name}: an idle round takes {} steps", many[0]);
         assert!(many[1] <= 1200, "{name}: an unrelated submit takes {} steps", many[1]);

@@ -1,4 +1,6 @@
 //! Proptest strategies for every message.
+//!
+//! The large strategies are boxed, because they would overflow the stack of an unoptimized test.
 
 mod inspection;
 mod tokens;
@@ -80,12 +82,9 @@ fn body() -> impl Strategy<Value = Body> {
 }
 
 pub(crate) fn new_job() -> impl Strategy<Value = NewJob> {
-    (job_id(), queue(), body(), options()).prop_map(|(id, queue, body, options)| NewJob {
-        id,
-        queue,
-        body,
-        options,
-    })
+    (job_id(), queue(), body(), options())
+        .prop_map(|(id, queue, body, options)| NewJob { id, queue, body, options })
+        .boxed()
 }
 
 fn status() -> impl Strategy<Value = Status> {
@@ -203,7 +202,7 @@ fn options() -> impl Strategy<Value = Option<Arc<Options>>> {
         let setup = Setup { array_size: Some(size), array_digest, ..Setup::default() }.shared();
         Options::shared(Options { hold: true, setup, ..Options::default() })
     });
-    prop_oneof![4 => Just(None), 4 => whole.prop_map(Options::shared), 1 => array]
+    prop_oneof![4 => Just(None), 4 => whole.prop_map(Options::shared), 1 => array].boxed()
 }
 
 fn past() -> impl Strategy<Value = AttemptView> {
@@ -348,8 +347,8 @@ fn view(with_body: bool) -> impl Strategy<Value = JobView> {
     let asked = (options(), vec(past(), 0..3));
     let texts = (data(200), any::<bool>(), option::of(".{0,99}"));
     let held = (any::<u32>(), option::of(worker()), option::of(number()), option::of(any::<i32>()));
-    (job_id(), queue(), status(), held, texts, times, (asked, body)).prop_map(
-        move |(id, queue, status, held, texts, times, ((options, past), body))| {
+    (job_id(), queue(), status(), held, texts, times, (asked, body))
+        .prop_map(move |(id, queue, status, held, texts, times, ((options, past), body))| {
             let (attempt, worker, fence, exit_code) = held;
             JobView {
                 id,
@@ -384,8 +383,8 @@ fn view(with_body: bool) -> impl Strategy<Value = JobView> {
                 body,
                 layout: Layout::NONE,
             }
-        },
-    )
+        })
+        .boxed()
 }
 
 fn requests() -> impl Strategy<Value = Request> {
@@ -489,6 +488,7 @@ fn requests() -> impl Strategy<Value = Request> {
             }
         ),
     ]
+    .boxed()
 }
 
 fn position() -> impl Strategy<Value = Position> {
@@ -617,24 +617,26 @@ fn cluster_status() -> impl Strategy<Value = Reply> {
         option::of(number()),
         (vec(node_status(), 0..4), 1..9_u32),
     );
-    status_of_all.prop_map(|(cluster, from_leader, term, leader, (nodes, level))| {
-        Reply::ClusterStatus(Box::new(ClusterStatus {
-            cluster_id: ClusterId(cluster),
-            node: NodeId(1),
-            from_leader,
-            term: Term(term),
-            leader: leader.map(NodeId),
-            commit_index: Index(term),
-            nodes,
-            level: Level(level),
-            level_max: Level(level),
-            level_is_held: level.is_multiple_of(2),
-            level_waits_for: (0..u64::from(level % 4)).map(NodeId).collect(),
-            learners: (0..term % 3).map(NodeId).collect(),
-            in_sync: (0..term % 5).map(NodeId).collect(),
-            committed_voters: (0..term % 2).map(NodeId).collect(),
-        }))
-    })
+    status_of_all
+        .prop_map(|(cluster, from_leader, term, leader, (nodes, level))| {
+            Reply::ClusterStatus(Box::new(ClusterStatus {
+                cluster_id: ClusterId(cluster),
+                node: NodeId(1),
+                from_leader,
+                term: Term(term),
+                leader: leader.map(NodeId),
+                commit_index: Index(term),
+                nodes,
+                level: Level(level),
+                level_max: Level(level),
+                level_is_held: level.is_multiple_of(2),
+                level_waits_for: (0..u64::from(level % 4)).map(NodeId).collect(),
+                learners: (0..term % 3).map(NodeId).collect(),
+                in_sync: (0..term % 5).map(NodeId).collect(),
+                committed_voters: (0..term % 2).map(NodeId).collect(),
+            }))
+        })
+        .boxed()
 }
 
 fn replies() -> impl Strategy<Value = Reply> {
@@ -730,6 +732,7 @@ fn replies() -> impl Strategy<Value = Reply> {
         tokens::tokens(),
         refusal().prop_map(Reply::Refused),
     ]
+    .boxed()
 }
 
 fn meta() -> impl Strategy<Value = SnapshotMeta> {
@@ -1015,4 +1018,5 @@ fn level_7_request() -> impl Strategy<Value = Request> {
             Request::reporting(failed.collect())
         }),
     ]
+    .boxed()
 }
