@@ -70,7 +70,7 @@ fn data(max: usize) -> impl Strategy<Value = Bytes> {
 }
 
 fn number() -> impl Strategy<Value = u64> {
-    prop_oneof![0..200_u64, any::<u64>()]
+    prop_oneof![0..200_u64, any::<u64>()].boxed()
 }
 
 fn body() -> impl Strategy<Value = Body> {
@@ -263,7 +263,9 @@ fn missed() -> impl Strategy<Value = Missed> {
 fn new_cron() -> impl Strategy<Value = NewCron> {
     (cron_name(), spec(), "[A-Za-z/_+-]{1,64}", missed(), new_job()).prop_map(
         |(name, spec, tz, missed, NewJob { queue, body, options, .. })| {
-            let plain = options.map(|it| Options {
+            let is_array =
+                |it: &Options| it.setup.as_ref().is_some_and(|it| it.array_size.is_some());
+            let plain = options.filter(|it| !is_array(it)).map(|it| Options {
                 at_ms: None,
                 after: Options::NONE.after.clone(),
                 after_failed: None,
@@ -831,19 +833,20 @@ fn messages() -> impl Strategy<Value = Message> {
             Message::ReadIndexReply { term, token, index: index.map(Index) }
         }),
     ]
+    .boxed()
 }
 
 fn peer_messages() -> impl Strategy<Value = PeerMessage> {
     let digest = (number().prop_map(Index), any::<u128>());
-    (any::<u16>(), number(), number(), vec(digest, 0..=4), messages()).prop_map(
-        |(group, wall, applied, digests, message)| PeerMessage {
+    (any::<u16>(), number(), number(), vec(digest, 0..=4), messages())
+        .prop_map(|(group, wall, applied, digests, message)| PeerMessage {
             group,
             wall_ms: Millis(wall),
             applied_index: Index(applied),
             digests,
             message,
-        },
-    )
+        })
+        .boxed()
 }
 
 fn bulk() -> impl Strategy<Value = BulkMessage> {
@@ -867,6 +870,7 @@ fn bulk() -> impl Strategy<Value = BulkMessage> {
         (id(), number()).prop_map(|(id, offset)| BulkMessage::Window { id, offset }),
         id().prop_map(|id| BulkMessage::Done { id }),
     ]
+    .boxed()
 }
 
 fn holding() -> impl Strategy<Value = Option<Holding>> {
@@ -943,7 +947,7 @@ fn handshakes() -> impl Strategy<Value = Any> {
     let reject = reject.prop_map(|(code, message, (version_min, version_max), log)| {
         Any::Reject(Reject { code, message, version_min, version_max, log })
     });
-    prop_oneof![hello, welcome, reject]
+    prop_oneof![hello, welcome, reject].boxed()
 }
 
 pub(crate) fn any_message() -> impl Strategy<Value = Any> {
