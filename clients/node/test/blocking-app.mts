@@ -48,6 +48,9 @@ async function untilExists(file: string, job: JobContext): Promise<number> {
 }
 
 export const awaitFile = app.task('await-file', { queue: 'frozen' }, untilExists);
-export const awaitSignalled = app.task('await-signalled', { queue: 'signals' }, untilExists);
+export const awaitSignalled = app.task('await-signalled', {
+  queue: 'signals',
+  killAfter: '1h',
+}, (file: string, job) => job.step('wait', () => untilExists(file, job)));
 
 if (process.argv[2] === 'hang') await app.work({ queues: ['hang'], stuckTimeout: 0 });

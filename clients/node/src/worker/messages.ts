@@ -49,7 +49,9 @@ export type ToProtocol =
   | { type: 'interrupted'; key: string }
   | { type: 'uncaught'; key: string; message: string }
   /** `hasSuspects`: the process must exit after an error that any running job may have caused. */
-  | { type: 'stop'; graceMs: number; hasSuspects?: boolean };
+  | { type: 'stop'; graceMs: number; hasSuspects?: boolean }
+  /** A second signal, which skips the grace period and the wait for running steps. */
+  | { type: 'hurry' };
 
 export type ToRunner =
   /** One message, so that the jobs finish together and can share a report. */

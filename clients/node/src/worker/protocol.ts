@@ -157,6 +157,9 @@ export class Protocol {
       case 'stop':
         this.#hasSuspects ||= message.hasSuspects ?? false;
         return this.#stop(message.graceMs);
+      case 'hurry':
+        this.#stop(0);
+        return this.#attempts.abortAll('shutdown', SHUTDOWN_MESSAGE);
     }
   }
 

@@ -343,11 +343,11 @@ export async function work(
   const runner = new Runner(app, connection, onState);
   const stop = () => runner.stop(grace);
   let firstSignalAt: number | undefined;
-  // A second signal skips the rest of the grace period.
   const onSignal = () => {
     firstSignalAt ??= performance.now();
     const isSecond = performance.now() - firstSignalAt >= REPEATED_SIGNAL_MS;
-    runner.stop(isSecond ? 0 : grace);
+    if (isSecond) runner.send({ type: 'hurry' });
+    else stop();
   };
   const names = options.handleSignals === false ? [] : ['SIGTERM', 'SIGINT'];
   for (const each of names) process.on(each, onSignal);
