@@ -404,6 +404,24 @@ async def acleans_up(path: Path) -> None:
         note(path, "cleaned")
 
 
+async def meets_the_abort(path: Path, call: str) -> None:
+    """Blocks the event loop, so that `call` notices the abort before the task is cancelled."""
+    job = raftq.current()
+
+    async def block() -> None:
+        note(path, "started")
+        until(job.cancelled, "the abort")
+
+    try:
+        await job.acursor("loaded", 0)
+        if call != "return":
+            await block()
+        await (job.acursor("late", 0) if call == "cursor" else job.astep("late", block))
+    finally:
+        await asyncio.sleep(0.1)
+        note(path, "cleaned")
+
+
 async def has_two_effects(path: Path) -> None:
     job = raftq.current()
 
@@ -450,6 +468,13 @@ def work_until_frozen(path: Path) -> str:
     note(path, "working")
     wait_for(path, ".frozen")
     return "value"
+
+
+def saves_in_an_outage(path: Path) -> None:
+    try:
+        raftq.current().step("work", work_until_frozen, path)
+    finally:
+        note(path, "cleaned")
 
 
 def is_saving(job: raftq.Context) -> bool:
@@ -538,6 +563,8 @@ LOOPING = [app.task(with_cursor), app.task(with_acursor)]
 TRANSACTING = everywhere(in_a_transaction)
 REFUNDING = everywhere(refunds_after_gather, refunds_after_group)
 SCANNING = everywhere(scans, scans_until_a_flag)
+MEETING_THE_ABORT = everywhere(meets_the_abort)
+SAVING_IN_AN_OUTAGE = everywhere(saves_in_an_outage)
 CLEANING = everywhere(cleans_up, acleans_up)
 TWO_EFFECTS = everywhere(has_two_effects)
 RACING = everywhere(races, retries=1)

@@ -140,6 +140,16 @@ class InCluster(Everywhere, ClusterCase):
             job.cancel()
             until(lambda path=path: "cleaned" in words(path), f"{task.name} to clean up")
 
+    def test_an_abort_does_not_also_cancel_the_cleanup(self):
+        for task in tasks.MEETING_THE_ABORT:
+            for call in "start", "return", "cursor":
+                with self.subTest(task.name, call=call):
+                    path = self.new_path()
+                    job = task.options(timeout="200ms").submit(path, call)
+                    self.assertRaises(raftq.JobFailed, job.result, DEADLINE_S)
+                    # A stall can time out the attempt before it has started.
+                    self.assertIn(words(path), (["started", "cleaned"], ["cleaned"], []))
+
     def test_a_cancelled_job_does_not_continue_its_step(self):
         for task, path, job in self.start(tasks.TWO_EFFECTS, "first"):
             with self.subTest(task.name):
@@ -219,6 +229,7 @@ class Workers(ClusterCase):
         for task, path, job in started:
             self.assertEqual((job.status, words(path)), ("pending", ["0", "1"]), task.name)
             self.assertNotIn("after", [each.name for each in job.checkpoints()])
+        self.assertNotRegex(self.cluster.log("old"), r"(?m)^\S+(CancelledError|AttemptEnded)")
         self.worker("new", "--slots=1")
         for task, path, job in started:
             job.result(DEADLINE_S)
@@ -263,6 +274,18 @@ class Workers(ClusterCase):
         self.assertEqual(words(ordinary), ["started"])
         # The worker takes two signals in quick succession for one.
         until(lambda: old.terminate() or old.poll() is not None, "the worker to exit")
+
+    def test_an_abort_ends_the_wait_for_a_save(self):
+        old, node = self.worker("cut-off", "--grace=1s"), self.cluster.nodes[1]
+        options = {"kill_after": "5m", "at_most_once": True}
+        paths = [each[1] for each in self.start(tasks.SAVING_IN_AN_OUTAGE, "working", **options)]
+        node.send_signal(signal.SIGSTOP)
+        self.addCleanup(node.send_signal, signal.SIGCONT)
+        os.waitid(os.P_PID, node.pid, os.WSTOPPED | os.WNOWAIT)
+        for path in paths:
+            path.with_suffix(".frozen").touch()
+        old.terminate()
+        until(lambda: all("cleaned" in words(path) for path in paths), "the cleanup")
 
     def test_jobs_wait_while_their_process_cannot_start(self):
         outage = self.new_path()

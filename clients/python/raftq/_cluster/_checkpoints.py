@@ -26,6 +26,7 @@ from .._core import (
     Map,
     RaftqError,
     _warn,
+    clock,
 )
 from .._errors import AttemptEnded
 
@@ -171,8 +172,8 @@ class ClusterStore:
             job.retries_left = job.retries
 
     def _call(self, kind: int, body: Map) -> Map:
-        """A cancelled attempt also tries: after a timeout, or while its worker is stopping, the
-        cluster accepts its saves until it is reported."""
+        """A cancelled attempt gets one try, because the cluster accepts its saves until it is
+        reported. The rest of its time is for its cleanup."""
         job, worker, timeout = self._job, self._job._worker, FIRST_TIMEOUT_S
         longest = READ_TIMEOUT_MAX_S if kind == READ_CHECKPOINTS else TRY_SECONDS
         while True:
@@ -184,7 +185,7 @@ class ClusterStore:
                 if error.code in _ENDED:
                     with worker._changed:  # A heartbeat would say so only later.
                         worker._withdraw([job.fence])
-                if job.cancelled() and (error.code in _ENDED or job._is_overdue()):
+                if job.cancelled():
                     raise AttemptEnded from error
                 # Both occur for a moment while the worker's token is replaced.
                 if error.is_final() and error.code not in (UNAUTHENTICATED, PERMISSION_DENIED):
@@ -193,3 +194,5 @@ class ClusterStore:
                 time.sleep(max(RETRY_PAUSE_S, error.retry_after or 0))
             self._client._leader = worker._leader  # Heartbeats find a new leader first.
             timeout = min(2 * timeout, longest)
+            if kind == WRITE_CHECKPOINT:  # A task notices a shutdown's abort only between tries.
+                timeout = min(timeout, max(FIRST_TIMEOUT_S, worker._stop_at - clock()))

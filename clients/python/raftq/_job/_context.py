@@ -126,7 +126,8 @@ class Context:
         self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Like `step`, for an async function. It does not block the event loop."""
-        result: T = await self._ledger.astep(name, function, args, kwargs)
+        ledger = self._ledger
+        result: T = await ledger.scope.abort_once(ledger.astep(name, function, args, kwargs))
         return result
 
     def cursor(self, name: str, initial: T, *, hint: Any = None) -> Cursor[T]:
@@ -139,8 +140,7 @@ class Context:
 
     async def acursor(self, name: str, initial: T, *, hint: Any = None) -> Cursor[T]:
         """Like `cursor`, without blocking the event loop."""
-        await self._ledger.aread()
-        return self._ledger.cursor(name, initial, hint)
+        return await self._ledger.scope.abort_once(self._ledger.acursor(name, initial, hint))
 
     @property
     def _ledger(self) -> Ledger:

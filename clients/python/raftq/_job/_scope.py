@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from .._errors import AttemptEnded
 from ._event_loop import CANCEL_CHECK_S
@@ -16,11 +16,13 @@ from ._event_loop import CANCEL_CHECK_S
 if TYPE_CHECKING:
     from ._context import Context
 
+T = TypeVar("T")
+
 # How long a coroutine has to unwind after its attempt has given up on it.
 UNWIND_S = 0.5
 
-# An abort reaches a coroutine as the cancellation of its task. A step that may not start waits this
-# many checks for it, and raises AttemptEnded only if the task does not pass it on.
+# An abort reaches a coroutine as the cancellation of its task. A step or cursor waits this many
+# checks for it, and raises AttemptEnded only if the task does not pass it on.
 CANCEL_CHECKS = 3
 
 _current: ContextVar[Run | None] = ContextVar("raftq.step", default=None)
@@ -84,9 +86,16 @@ class Scope:
             return run
         while not self._context._is_cancelled() and not self._context._has_returned:
             await asyncio.sleep(CANCEL_CHECK_S)
-        for _ in range(CANCEL_CHECKS):
-            await asyncio.sleep(CANCEL_CHECK_S)
         raise AttemptEnded
+
+    async def abort_once(self, call: Awaitable[T]) -> T:
+        """Lets the task's cancellation replace AttemptEnded, or it would interrupt the cleanup."""
+        try:
+            return await call
+        except AttemptEnded:
+            for _ in range(0 if self._context._has_returned else CANCEL_CHECKS):
+                await asyncio.sleep(CANCEL_CHECK_S)
+            raise
 
     def start_save(self, run: Run | None = None) -> Run:
         """Admits the save of a step or, without `run`, of a cursor."""

@@ -99,6 +99,10 @@ class Ledger:
             return Cursor(self, codec, codec.decode(saved["value"]), saved)
         return Cursor(self, codec, initial, {})
 
+    async def acursor(self, name: str, initial: T, hint: Any) -> Cursor[T]:
+        await self.aread()
+        return self.cursor(name, initial, hint)
+
     def read(self) -> dict[str, Map]:
         """Returns the checkpoints of earlier attempts by name. Only the first call blocks."""
         with self._loading:
@@ -291,8 +295,8 @@ class Cursor(Generic[T]):
     async def asave(self, value: T) -> None:
         """Like `save`, without blocking the event loop."""
         data, scope = self._codec.encode(value), self._ledger.scope
-        run = scope.start_save()
-        await asyncio.wrap_future(self._ledger.save_later(run, lambda: self._save(data)))
+        saved = self._ledger.save_later(scope.start_save(), lambda: self._save(data))
+        await scope.abort_once(asyncio.wrap_future(saved))
 
     def _save(self, data: bytes) -> None:
         value = self._codec.decode(data)

@@ -47,8 +47,10 @@ _WAITING = ": waiting for another version"
 
 _GROUP = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
 
+_ABORTS = (asyncio.CancelledError, AttemptEnded)
+
 # These say that a step was stopped or postponed, whatever `retry_on` lists.
-_NEVER_FINAL = (asyncio.CancelledError, AttemptEnded, RetryAfter)
+_NEVER_FINAL = (*_ABORTS, RetryAfter)
 
 
 class Outcome(NamedTuple):
@@ -162,7 +164,7 @@ def run_attempt(
                 value = task.function(*args, **kwargs)
                 if isinstance(value, CoroutineType):
                     value = loop.run(_as_main_task(value, context), context._is_cancelled)
-            except (asyncio.CancelledError, AttemptEnded) as error:
+            except _ABORTS as error:
                 if reason := context._timeout_error():
                     raise TimeoutError(reason) from error
                 raise
@@ -178,6 +180,9 @@ def run_attempt(
             raise
         if context._late_errors:
             error = decisive_error(task, context, error)
+        if isinstance(error, _ABORTS) and context._is_stopping() and context._is_cancelled():
+            # A traceback for every job would use up the time that the others have to clean up.
+            return Outcome(error=error_text(error)), error
         return failure(error, task._is_final, _has_retry(context)), error
     finally:
         context._late_errors = ()
@@ -366,6 +371,8 @@ def _log_failure(
     if _is_postponed(context, outcome):
         is_requested = str(outcome.error).startswith("retry after")
         level, error = logging.INFO if is_requested else level, None
+    elif context._is_stopping() and context._is_cancelled() and not outcome.traceback:
+        error = None
     elif error is None or _shows_credentials(error):
         error = TaskError(outcome.error)
         error.__cause__ = (
