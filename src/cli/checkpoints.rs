@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use clap::Args;
@@ -203,8 +203,8 @@ struct CommandResult {
 
 fn run_command(args: &StepArgs, fence: Fence) -> io::Result<CommandResult> {
     // A worker signals all processes of a job. If this one exited first, the script would end, and
-    // the command would lose its time to clean up. A signal must not interrupt the save either.
-    let signal = Arc::new(AtomicUsize::new(0));
+    // the command would lose its time to clean up.
+    let (signal, may_exit) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
     // If the script ignores a signal, the command inherits that.
     for number in [SIGINT, SIGTERM].into_iter().filter(|it| !ignores_signal(getpid(), *it)) {
         signal_hook::flag::register_usize(
@@ -212,6 +212,7 @@ fn run_command(args: &StepArgs, fence: Fence) -> io::Result<CommandResult> {
             Arc::clone(&signal),
             number.unsigned_abs() as usize,
         )?;
+        signal_hook::flag::register_conditional_default(number, Arc::clone(&may_exit))?;
     }
     let (program, words) = args.command.split_first().expect("COMMAND is required");
     let stdout = if args.stream { Stdio::inherit() } else { Stdio::piped() };
@@ -221,6 +222,8 @@ fn run_command(args: &StepArgs, fence: Fence) -> io::Result<CommandResult> {
     let mut child = command.spawn().map_err(named)?;
     let (pid, captured) = (Pid::from_child(&child), capture(&mut child));
     await_exit(pid);
+    // The save can wait out an outage, and the script's traps run only after this process exits.
+    may_exit.store(!ignores_signal(pid, SIGTERM), Ordering::SeqCst);
     // A command that stops early on request may exit with 0, although its work is not done.
     let signal = u8::try_from(signal.load(Ordering::SeqCst)).unwrap_or_default();
     let may_be_partial = signal > 0 && !ignores_signal(pid, signal.into());

@@ -207,6 +207,24 @@ fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
 }
 
 #[test]
+fn a_script_cleans_up_although_its_step_cannot_be_saved() {
+    let mut deploy = Deploy::start("steps trap", "1m");
+    let (gate, notice) = (Gate::new(&deploy.cluster, "gate"), deploy.cluster.dir().join("notice"));
+    let step =
+        format!("raftq step x -- sh -c \"note 1; {}\" 2>'{}'", gate.shell(), notice.display());
+    let options = ["--kill-after", "1m", "--interruptions", "5"];
+    script(&deploy.cluster, &options, &format!("trap 'note cleaned; exit' TERM; {step} || :"));
+    until("the step runs", || (!deploy.notes().is_empty()).then_some(()));
+    deploy.cluster.kill(1);
+    gate.open();
+    until("the step waits", || {
+        std::fs::read_to_string(&notice).ok()?.contains("waiting for the cluster").then_some(())
+    });
+    deploy.worker.terminate();
+    until("the trap has run", || deploy.notes().contains(&"cleaned".into()).then_some(()));
+}
+
+#[test]
 fn a_step_has_kill_after_to_outlive_its_failed_script() {
     let cluster = Cluster::start("steps background", 1, &[]);
     let seconds = LINGER.as_secs() + 2;
