@@ -490,7 +490,6 @@ fn requests() -> impl Strategy<Value = Request> {
             }
         ),
     ]
-    .boxed()
 }
 
 fn position() -> impl Strategy<Value = Position> {
