@@ -213,7 +213,7 @@ async def hedges(path: Path, seconds: float = 0) -> str:
 
     async def slow() -> None:
         await asyncio.to_thread(until, lambda: job._has_returned, "the return")
-        await job.astep("nested", asyncio.sleep, 0)  # The worker has then heard of the return.
+        await job.astep("nested", asyncio.sleep, 0)  # The worker has then received the return.
         note(path, "left")
         await (asyncio.sleep(seconds) if seconds else await_file(path, ".go"))
 

@@ -105,7 +105,7 @@ class Link:
 def respond(context: Context, request: Write | None, check: Callable[[], None]) -> Response:
     """Serves a request in the worker. Meanwhile it calls `check`, which may raise."""
     if request and request.kind == "step" and context._is_cancelled():
-        check()  # The process has not heard of the abort yet.
+        check()  # The process has not received the abort yet.
         return None, AttemptEnded()
     ledger = context._ledger
     future = ledger.sender.submit(

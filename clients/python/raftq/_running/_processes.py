@@ -237,7 +237,7 @@ class _Child:
         self.jobs += 1
         request = _identity(task), context._detached(), previous, context._store.is_new
         self._is_in_step = False
-        context._note_steps(True)  # The process can start a step until it has heard of a stop.
+        context._note_steps(True)  # The process can start a step until it receives a stop.
         self._connection.send(request)
         while True:
             self._notify(context)
