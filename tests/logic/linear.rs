@@ -13,7 +13,7 @@ use crate::size::sample_or_full;
 /// Number of histories per run. `RAFTQ_HISTORIES` overrides it.
 fn histories() -> u64 {
     let number = std::env::var("RAFTQ_HISTORIES").ok().and_then(|text| text.parse().ok());
-    number.unwrap_or(sample_or_full(16, 500))
+    number.unwrap_or(sample_or_full(60, 500))
 }
 
 fn shape(seed: u64, operations: usize) -> Shape {
