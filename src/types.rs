@@ -121,8 +121,11 @@ impl Level {
     /// The level after that of version 0.3.0. `docs/levels.md` lists what it changes.
     pub const PLACEMENT: Self = Self(9);
 
+    /// The level after that of version 0.4.0. `docs/levels.md` lists what it changes.
+    pub(crate) const ELEMENTS: Self = Self(10);
+
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self::PLACEMENT;
+    pub const NEWEST: Self = Self::ELEMENTS;
 
     /// Returns the next level.
     #[must_use]
