@@ -165,10 +165,12 @@ pub enum Bug {
     StaleStepsReplayed,
     /// A large job reserves only one worker, even if that worker's jobs never end.
     ReservationPinned,
+    /// Retention purges the elements of an array although a job still waits for that array.
+    ElementPurgedEarly,
 }
 
 impl Bug {
-    pub const ALL: [Self; 74] = [
+    pub const ALL: [Self; 75] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -243,6 +245,7 @@ impl Bug {
         Self::LaggingVoterIgnored,
         Self::StaleStepsReplayed,
         Self::ReservationPinned,
+        Self::ElementPurgedEarly,
     ];
 
     #[must_use]
@@ -322,6 +325,7 @@ impl Bug {
             Self::LinksAssumed => "links-assumed",
             Self::LaggingVoterIgnored => "lagging-voter-ignored",
             Self::StaleStepsReplayed => "stale-steps-replayed",
+            Self::ElementPurgedEarly => "element-purged-early",
         }
     }
 }

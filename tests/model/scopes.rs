@@ -310,6 +310,7 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::StepOverwritten
         | Bug::RetryDiscardsSteps
         | Bug::StaleStepsReplayed
+        | Bug::ElementPurgedEarly
         | Bug::StaleAttemptSaves
         | Bug::CursorRewinds
         | Bug::AssignmentHidesSteps

@@ -7,6 +7,8 @@
 //!
 //! From [`Level::RESILIENCE`] on, a failed reader keeps its inputs until it is purged. That can
 //! take months, so those inputs are *evicted* if an unfinished reader needs their space.
+//!
+//! From [`Level::ELEMENTS`] on, the readers of an array are also readers of its elements.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use crate::queue::index::results::Results;
 use crate::queue::job::{Ending, Job};
 use crate::queue::kept_output::KeptOutput;
 use crate::queue::machine::Machine;
+use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level};
 
 /// The part of a job's state that the indexes of related jobs depend on.
@@ -152,8 +155,14 @@ impl Machine {
         job.is_reader() || InputUse::of(job) == InputUse::Failed && self.keeps_for_retries()
     }
 
-    /// Returns a job with this use that has `job` as an input.
+    /// Returns a job with this use that has `job`, or the array of `job`, as an input.
     fn reader_of(&self, job: &Job, usage: InputUse) -> Option<JobId> {
+        let keeps_elements = self.level >= Level::ELEMENTS && !is_planted(Bug::ElementPurgedEarly);
+        let of_array = || self.direct_reader_of(self.array_of(job)?, usage);
+        self.direct_reader_of(job, usage).or_else(|| keeps_elements.then(of_array)?)
+    }
+
+    fn direct_reader_of(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let callback = job.batch().and_then(|(callback, _)| self.jobs.get(&callback));
         let callback = callback.filter(|it| {
             it.sequence < job.sequence && it.members().is_some() && InputUse::of(it) == usage

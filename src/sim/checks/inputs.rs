@@ -1,4 +1,5 @@
-//! Checks that retention never purges an input of an unfinished or failed job.
+//! Checks that retention never purges an input of an unfinished or failed job, or an element of
+//! such an input.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +8,28 @@ use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level};
 
-/// The jobs that keep their inputs, each with its sequence number and its number of purged
-/// inputs.
+/// The jobs that keep their inputs.
 #[derive(Debug, Default)]
-pub(super) struct InputWatch(BTreeMap<JobId, (u64, u64)>);
+pub(super) struct InputWatch(BTreeMap<JobId, Reader>);
+
+#[derive(Debug)]
+struct Reader {
+    sequence: u64,
+    purged_inputs: u64,
+    purged_elements: u64,
+}
+
+impl Reader {
+    fn of(machine: &Machine, id: JobId) -> Option<Self> {
+        let job = machine.job(id).filter(|job| machine.keeps_inputs_of(job))?;
+        let arrays = machine.inputs_of(job).filter(|input| input.is_array());
+        Some(Self {
+            sequence: job.sequence,
+            purged_inputs: machine.purged_inputs(job),
+            purged_elements: arrays.map(|array| machine.purged_inputs(array)).sum(),
+        })
+    }
+}
 
 impl InputWatch {
     /// Checks the state after an entry. Only an explicit purge may remove an input.
@@ -22,20 +41,24 @@ impl InputWatch {
         if machine.level() < Level::RESULTS {
             return Ok(());
         }
-        let state = |id: JobId| {
-            let job = machine.job(id).filter(|job| machine.keeps_inputs_of(job))?;
-            Some((job.sequence, machine.purged_inputs(job)))
-        };
-        for (id, (sequence, purged)) in std::mem::take(&mut self.0) {
-            let Some(now) = state(id) else { continue };
+        for (id, before) in std::mem::take(&mut self.0) {
+            let Some(now) = Reader::of(machine, id) else { continue };
             // A job can expire and be retried in one entry, but retention runs only after both.
-            if now.0 == sequence && now.1 > purged && !matches!(command, Command::PurgeJob(_)) {
-                return Err(format!("an input of job {id} was purged while the job needed it"));
+            if now.sequence == before.sequence && !matches!(command, Command::PurgeJob(_)) {
+                if now.purged_inputs > before.purged_inputs {
+                    return Err(format!("an input of job {id} was purged while the job needed it"));
+                }
+                if now.purged_elements > before.purged_elements
+                    && machine.level() >= Level::ELEMENTS
+                {
+                    return Err(format!("an element was purged while job {id} needed its array"));
+                }
             }
             self.0.insert(id, now);
         }
         if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) = command {
-            self.0.extend(jobs.iter().filter_map(|job| Some((job.id, state(job.id)?))));
+            let reader = |id| Some((id, Reader::of(machine, id)?));
+            self.0.extend(jobs.iter().filter_map(|job| reader(job.id)));
         }
         Ok(())
     }

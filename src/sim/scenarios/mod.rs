@@ -6,6 +6,7 @@
 mod bulk_operations;
 mod crashing_job;
 mod endless_job;
+mod merged_array;
 mod reservation;
 mod retried_inputs;
 
@@ -40,12 +41,13 @@ const BUILT_IN_WORKER: u64 = 3;
 
 type Workload = fn(&mut Scenario) -> Result<(), Violation>;
 
-const WORKLOADS: [(&str, Workload); 5] = [
+const WORKLOADS: [(&str, Workload); 6] = [
     ("bulk operations", bulk_operations::run),
     ("a reservation", reservation::run),
     ("a crashing job", crashing_job::run),
     ("an endless job", endless_job::run),
     ("retried inputs", retried_inputs::run),
+    ("a merged array", merged_array::run),
 ];
 
 /// Runs every scenario. Returns the hash of their events, and what the checks have counted.

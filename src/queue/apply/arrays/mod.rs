@@ -16,7 +16,7 @@ use crate::queue::machine::Machine;
 use crate::types::JobId;
 
 impl Job {
-    pub(in crate::queue) fn is_array(&self) -> bool {
+    pub(crate) fn is_array(&self) -> bool {
         self.options().array_size().is_some()
     }
 
@@ -97,11 +97,16 @@ impl Machine {
         arrays.find(|id| !batches.contains(id))
     }
 
+    /// Returns the array of an element.
+    pub(in crate::queue) fn array_of(&self, element: &Job) -> Option<&Job> {
+        let (id, sequence) = element.batch()?;
+        self.jobs.get(&id).map(|it| &**it).filter(|it| it.sequence < sequence && it.is_array())
+    }
+
     /// Returns the array of an element, if that array has failed or was cancelled.
     pub(super) fn ended_array_of(&self, element: &Job) -> Option<JobId> {
-        let (id, sequence) = element.batch()?;
-        let array = self.jobs.get(&id).filter(|it| it.sequence < sequence && it.is_array())?;
-        matches!(array.status, Status::Failed | Status::Cancelled).then_some(id)
+        let array = self.array_of(element)?;
+        matches!(array.status, Status::Failed | Status::Cancelled).then_some(array.id)
     }
 
     /// Returns whether a job is an array with a cancelled element that may still be running.
