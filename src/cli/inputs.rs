@@ -7,12 +7,15 @@ use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
+use crate::client::error::Error;
 use crate::client::inputs::{InputReader, InputSource};
 use crate::format::display::plain;
 use crate::format::job_references::Named;
 use crate::format::json::InputShape;
-use crate::jobs::dependencies::inputs::Input;
+use crate::jobs::dependencies::inputs::{Input, ReadInputs};
 use crate::jobs::job::Status;
+use crate::types::{Fence, JobId, Level};
+use crate::wire::message::{Code, Request};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -22,6 +25,9 @@ Examples:
 The inputs of a job are its prerequisites in the order of --after, followed by the jobs of its \
 batch in submission order. Their results are printed byte for byte, without separators. With \
 --json, each input is one object with its status, error and stdout.
+
+The inputs of an array are its elements. If all of a job's inputs are arrays, their elements are \
+printed in their place, except with --json.
 
 Inside a job, the job's own token or its worker's token is enough. While the cluster is \
 unavailable, the job waits.
@@ -51,6 +57,16 @@ impl InputsArgs {
         let Ok((own, _)) = own_attempt("inputs") else { return false };
         self.id.as_ref().is_none_or(|named| named.whole().is_ok_and(|ids| ids == [own]))
     }
+
+    /// Returns whether `session`, which has a job token, may read the inputs of this job.
+    pub(super) fn is_allowed_by_job_token(&self, session: &Session) -> bool {
+        let is_readable = |named: &Named| {
+            let Ok(&[id]) = named.whole() else { return false };
+            let read = Request::ReadInputs(ReadInputs::counting_purged(id));
+            matches!(session.read_if_supported(read, None), Ok(Some(_)))
+        };
+        self.is_for_own_job() || self.id.as_ref().is_some_and(is_readable)
+    }
 }
 
 pub(super) fn run(args: &InputsArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -59,32 +75,91 @@ pub(super) fn run(args: &InputsArgs, session: &Session, out: &mut Out) -> Outcom
         Some(named) => (job_ids::to_see(named, session)?, None),
         None => return Err(Failure::usage("this command does not run as a job: specify an ID")),
     };
-    let read = |reader: &mut InputReader| {
-        let input = match fence {
-            Some(_) => session.until_decided(|| reader.next_blocking()),
-            None => reader.next_blocking(),
-        };
-        session.told(input, Effect::Reads)
-    };
-    let open = |fence| {
-        let source = InputSource::Cluster(session.async_client().clone());
-        let reader = InputReader::new(source, id, fence);
-        let mut reader = if args.partial { reader.partial() } else { reader };
-        read(&mut reader).map(|first| (reader, first))
-    };
-    let (mut reader, mut next) = match open(fence) {
-        // A command may have a token that allows reads but is not a worker's.
-        Err(failure) if failure.exit == Exit::Denied && fence.is_some() => open(None)?,
-        opened => opened?,
-    };
-    while let Some(input) = next {
-        print(&input, args.partial, session.json(), out)?;
-        next = read(&mut reader)?;
-    }
-    if reader.purged() > 0 {
-        narrate(&format!("raftq: {} of the inputs of job {id} were purged", reader.purged()));
-    }
+    Reading { session, partial: args.partial, is_for_own_job: fence.is_some() }
+        .print(id, fence, out)?;
     out.flush().map(|()| Exit::Ok)
+}
+
+struct Reading<'a> {
+    session: &'a Session,
+    partial: bool,
+    is_for_own_job: bool,
+}
+
+impl Reading<'_> {
+    /// Prints a job's inputs. If all of them are arrays, prints their elements, which are never
+    /// arrays themselves.
+    fn print(&self, id: JobId, fence: Option<Fence>, out: &mut Out) -> Result<(), Failure> {
+        let (session, is_json) = (self.session, self.session.json());
+        let (mut reader, mut next) = self.open(id, fence)?;
+        let mut arrays = Vec::new();
+        while let Some(array) = next.take_if(|input| input.is_array && !is_json) {
+            arrays.push(array);
+            next = session.told(self.read(&mut reader), Effect::Reads)?;
+        }
+        let has_only_arrays = next.is_none();
+        let mut print_input = |input: &Input| {
+            if input.is_array && has_only_arrays {
+                self.print(input.id, None, out)?;
+            } else if input.is_array && !is_json {
+                let (id, program) = (input.id, session.program());
+                narrate(&format!(
+                    "raftq: input {id} is an array, and the results of its elements are not \
+                     printed. To print them: {program} inputs {id}"
+                ));
+            }
+            // An array can fail without a failed element, if its submit was interrupted.
+            print(input, self.partial, is_json, out)
+        };
+        arrays.iter().try_for_each(&mut print_input)?;
+        while let Some(input) = next {
+            print_input(&input)?;
+            next = session.told(self.read(&mut reader), Effect::Reads)?;
+        }
+        if reader.purged() > 0 {
+            narrate(&format!("raftq: {} of the inputs of job {id} were purged", reader.purged()));
+        }
+        Ok(())
+    }
+
+    /// Reads the first input, with whichever right the session's token has.
+    fn open(
+        &self,
+        id: JobId,
+        fence: Option<Fence>,
+    ) -> Result<(InputReader, Option<Input>), Failure> {
+        let (session, client) = (self.session, self.session.async_client());
+        let open = |source| {
+            let reader = InputReader::new(source, id, fence);
+            let mut reader = if self.partial { reader.partial() } else { reader };
+            self.read(&mut reader).map(|first| (reader, first))
+        };
+        let denial = match session.told(open(InputSource::Cluster(client.clone())), Effect::Reads) {
+            Err(failure) if failure.exit == Exit::Denied => failure,
+            opened => return opened,
+        };
+        // A command may have a token that allows reads but is not a worker's.
+        if fence.is_some() {
+            return self.open(id, None);
+        }
+        // A worker's token can read an array only on behalf of a job that waits for that array.
+        let attempt =
+            own_attempt("inputs").ok().filter(|_| client.has_seen_level(Level::PLACEMENT));
+        let Some(attempt) = attempt else { return Err(denial) };
+        match open(InputSource::Attempt(client.clone(), attempt)) {
+            Err(Error::Refused { refusal, .. }) if refusal.code != Code::FailedPrecondition => {
+                Err(denial)
+            }
+            opened => session.told(opened, Effect::Reads),
+        }
+    }
+
+    fn read(&self, reader: &mut InputReader) -> Result<Option<Input>, Error> {
+        match self.is_for_own_job {
+            true => self.session.until_decided(|| reader.next_blocking()),
+            false => self.session.across_outage((), |()| reader.next_blocking()),
+        }
+    }
 }
 
 fn print(input: &Input, partial: bool, json: bool, out: &mut Out) -> Result<(), Failure> {

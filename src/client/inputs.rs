@@ -8,6 +8,8 @@ use crate::client::error::Error;
 use crate::jobs::dependencies::inputs::{Input, InputPage, ReadInputs};
 use crate::tasks;
 use crate::types::{Fence, JobId};
+#[cfg(feature = "server")]
+use crate::wire::frame::Frame;
 use crate::wire::message::{Reply, Request};
 
 /// Reads the inputs of a job: its prerequisites in the order given, then the members of its batch
@@ -34,21 +36,32 @@ pub struct InputReader {
 #[derive(Clone, Debug)]
 pub(crate) enum InputSource {
     Cluster(Client),
+    /// Reads with the rights of a running attempt, through the client of its worker.
+    #[cfg(feature = "server")]
+    Attempt(Client, (JobId, Fence)),
     /// The inputs of a [`TestAttempt`](crate::TestAttempt).
     Fixed(Arc<[Input]>),
 }
 
 impl InputSource {
     async fn page(&self, request: ReadInputs) -> Result<InputPage, Error> {
-        let client = match self {
-            Self::Cluster(client) => client,
+        let request = Request::ReadInputs(request);
+        let reply = match self {
+            Self::Cluster(client) => client.ask(request).await?,
+            #[cfg(feature = "server")]
+            &Self::Attempt(ref client, (job, fence)) => {
+                let Frame { kind, body, .. } = request.to_frame(0);
+                let request = Request::ReadAsAttempt { job, fence, kind, body, wait_ms: 0 };
+                let Reply::AttemptRead { kind, body } = client.ask(request).await? else {
+                    return Err(unexpected_reply());
+                };
+                Reply::decode(&Frame::new(kind, 0, body)).ok().ok_or_else(unexpected_reply)?
+            }
             Self::Fixed(all) => {
                 return Ok(InputPage { inputs: all.to_vec(), next: None, purged: 0 });
             }
         };
-        let Reply::Inputs(page) = client.ask(Request::ReadInputs(request)).await? else {
-            return Err(unexpected_reply());
-        };
+        let Reply::Inputs(page) = reply else { return Err(unexpected_reply()) };
         Ok(*page)
     }
 }

@@ -220,7 +220,10 @@ async fn check_job_route(
     path: &str,
 ) -> Result<(), Refusal> {
     let id = job_of_route(attempt.job, method, path).ok_or_else(login::beyond_job_token)?;
-    login::check_readable(ctx, attempt, vec![id]).await
+    match id != attempt.job && path.ends_with("/inputs") {
+        true => login::check_readable_array(ctx, attempt, id).await,
+        false => login::check_readable(ctx, attempt, vec![id]).await,
+    }
 }
 
 /// Returns the job that a route accesses, if the command of job `own` may use that route.
@@ -231,7 +234,7 @@ fn job_of_route(own: JobId, method: &Method, path: &str) -> Option<JobId> {
     let actions: &[&str] = match *method {
         Method::POST if id == own => &[":progress", ":save-step", ":save-cursor"],
         Method::GET | Method::HEAD if id == own => &["", "/inputs", "/checkpoints"],
-        Method::GET | Method::HEAD => &["/result", "/output"],
+        Method::GET | Method::HEAD => &["/result", "/output", "/inputs"],
         _ => &[],
     };
     actions.contains(&action).then_some(id)

@@ -210,6 +210,7 @@ impl Server {
             Request::GetJob { .. }
             | Request::GetJobRecord { .. }
             | Request::WaitJobs { .. }
+            | Request::ReadInputs(_)
             | Request::ReadOutput(_)
             | Request::ReadFullOutput { .. }
             | Request::ReadAt { .. } => return self.read(own, &request).await,

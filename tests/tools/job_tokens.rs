@@ -18,6 +18,7 @@ pub(crate) fn tests() -> Vec<Test> {
         [ROOT] => {
             a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else,
             a_callback_reads_its_members,
+            a_job_reads_the_elements_of_its_array,
             a_command_of_a_command_worker_needs_no_credential_but_its_job_token,
             a_failure_handler_reads_the_failed_job,
             a_job_token_needs_no_certificate_in_an_encrypted_cluster,
@@ -187,6 +188,25 @@ fn a_callback_reads_its_members() {
     });
     cluster.ok(&["batch", "close", &batch]);
     check_reads(&cluster, &batch, &member, &other, false);
+}
+
+fn a_job_reads_the_elements_of_its_array() {
+    let cluster = Cluster::start("job token array", 1, &["--run-as", "nobody"]);
+    let id = |args: &[&str]| cluster.ok(args).trim().to_owned();
+    let [(array, element), (other, other_element)] = [(); 2].map(|()| {
+        let array = id(&["submit", "--array", "1", "--", "sh", "-c", "echo first #hunter2"]);
+        let element = cluster.json(&["list", "--batch", &array])["id"].as_str().unwrap().to_owned();
+        (array, element)
+    });
+    let plain = id(&["submit", "--after", &other, "--", "true"]);
+    let job =
+        id(&["submit", "--after", &format!("{array},{plain}"), "--", "sh", "-c", PRINT_TOKEN]);
+    check_reads(&cluster, &job, &element, &other_element, false);
+    let caller = Caller::with("job", cluster.ok(&["logs", &job]).trim());
+    for (id, expected) in [(array, 200), (other, 403), (plain, 403)] {
+        let request = format!("GET /api/v1/jobs/{id}/inputs");
+        assert_eq!(caller.http(cluster.addr(1), &request, "", "").unwrap().0, expected);
+    }
 }
 
 fn a_failure_handler_reads_the_failed_job() {

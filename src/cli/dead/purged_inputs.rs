@@ -28,9 +28,7 @@ pub(super) fn warn<'a>(jobs: impl Iterator<Item = &'a Outline> + Clone, session:
         if deadline.has_passed() {
             return Some("that would take too long".into());
         }
-        // A page past the last input has the count, but no results.
-        let read =
-            ReadInputs { cursor: Some(u64::MAX), partial: true, ..ReadInputs::new(id, None) };
+        let read = ReadInputs::counting_purged(id);
         match session.read_if_supported(Request::ReadInputs(read), None) {
             Ok(Some(Reply::Inputs(page))) if page.purged > 0 => narrate(&format!(
                 "raftq: {} of job {id} {} purged. If the job reads its inputs, it will fail again: \

@@ -68,6 +68,7 @@ impl TestAttempt {
             error: None,
             result: result.into(),
             cut: false,
+            is_array: false,
         };
         let inputs = results.into_iter().map(input).collect();
         Self::start(self.job, self.context.attempt(), inputs).resuming(&self.context)

@@ -38,6 +38,13 @@ impl ReadInputs {
     pub fn new(id: JobId, fence: Option<Fence>) -> Self {
         Self { id, fence, cursor: None, limit: None, partial: false }
     }
+
+    /// Creates a request for the page past the last input, which has only the number of purged
+    /// inputs.
+    #[cfg(feature = "server")]
+    pub(crate) fn counting_purged(id: JobId) -> Self {
+        Self { cursor: Some(u64::MAX), partial: true, ..Self::new(id, None) }
+    }
 }
 
 /// The outcome of one prerequisite or batch member.
@@ -59,6 +66,9 @@ pub struct Input {
     /// Whether `result` is truncated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut: bool,
+    /// An array has no result of its own. Its elements are its inputs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_array: bool,
 }
 
 impl Input {

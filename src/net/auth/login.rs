@@ -121,7 +121,7 @@ async fn running(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView>), Refu
 }
 
 /// Checks that a job token may read these jobs. It may read its own job, that job's prerequisites
-/// and batch members, and the job whose failure it handles.
+/// and batch members, their elements, and the job whose failure it handles.
 ///
 /// # Errors
 /// Returns `UNAUTHENTICATED` if the attempt is no longer running, and `PERMISSION_DENIED` for any
@@ -141,15 +141,27 @@ pub(crate) async fn check_readable(
     if ids.is_empty() {
         return Ok(());
     }
-    let are_members = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
+    let are_inputs = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
         ids.iter().all(|id| {
-            // A job that is older than the callback belongs to a purged batch with the same id.
-            machine.job(*id).zip(machine.job(attempt.job)).is_some_and(|(job, callback)| {
-                job.options().batch == Some(callback.id) && job.sequence > callback.sequence
-            })
+            let jobs = machine.job(*id).zip(machine.job(attempt.job));
+            jobs.is_some_and(|(job, reader)| machine.is_read_by(job, reader))
         })
     });
-    if are_members.await? { Ok(()) } else { Err(beyond_job_token()) }
+    if are_inputs.await? { Ok(()) } else { Err(beyond_job_token()) }
+}
+
+/// Checks that a job token may read the inputs of another job, which must be an array that the
+/// token may read. The errors are those of [`check_readable`].
+pub(crate) async fn check_readable_array(
+    ctx: &Ctx,
+    attempt: AttemptId,
+    id: JobId,
+) -> Result<(), Refusal> {
+    check_readable(ctx, attempt, vec![id]).await?;
+    let is_array = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
+        machine.job(id).is_some_and(|job| job.is_array())
+    });
+    if is_array.await? { Ok(()) } else { Err(beyond_job_token()) }
 }
 
 /// Returns the error for a request that a job token does not allow.

@@ -77,6 +77,11 @@ pub(super) async fn respond(
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };
             return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
         }
+        Request::ReadInputs(read) => {
+            login::check_readable_array(ctx, attempt, read.id).await?;
+            let read = ReadInputs { fence: None, ..*read };
+            return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
+        }
         Request::ReadCheckpoints { id, name, .. } if *id == attempt.job => {
             let fence = Some(attempt.fence);
             let read = Request::ReadCheckpoints { id: *id, fence, name: name.clone() };

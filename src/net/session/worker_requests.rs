@@ -105,7 +105,9 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
                 return Err(Refusal::invalid("`wait_ms` is below that of the enclosed request"));
             }
             let attempt = AttemptId { job, fence };
-            check_attempt(ctx, caller, attempt).await?;
+            // A payload job has no job token, but its worker may read its inputs.
+            let needs_command = !matches!(read, Request::ReadInputs(_));
+            check_attempt(ctx, caller, attempt, needs_command).await?;
             let Frame { kind, body, .. } = job::respond(ctx, attempt, read).await?.to_frame(0);
             Ok(Reply::AttemptRead { kind, body })
         }
@@ -125,12 +127,17 @@ async fn check_worker(ctx: &Ctx, caller: Caller, worker: WorkerId) -> Result<(),
     replica_queries::queue(ctx, Consistency::Stale, check).await?
 }
 
-/// Checks that one of the caller's workers is running this attempt of a command. The read is
-/// linearizable, because the worker may have received the attempt from another node.
-async fn check_attempt(ctx: &Ctx, caller: Caller, attempt: AttemptId) -> Result<(), Refusal> {
+/// Checks that one of the caller's workers is running this attempt. The read is linearizable,
+/// because the worker may have received the attempt from another node.
+async fn check_attempt(
+    ctx: &Ctx,
+    caller: Caller,
+    attempt: AttemptId,
+    needs_command: bool,
+) -> Result<(), Refusal> {
     let is_own = replica_queries::queue(ctx, Consistency::Linearizable, move |machine| {
-        let job = machine.job(attempt.job);
-        let job = job.filter(|job| job.status == Status::Running && job.kind == Kind::Command);
+        let job = machine.job(attempt.job).filter(|job| job.status == Status::Running);
+        let job = job.filter(|job| job.kind == Kind::Command || !needs_command);
         let worker = job.and_then(|job| job.worker_under(attempt.fence));
         worker.is_some_and(|worker| match machine.leases().detachment(attempt.job) {
             // Another token may have registered the worker's name since.

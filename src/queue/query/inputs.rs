@@ -37,6 +37,16 @@ impl Machine {
         Ok(page)
     }
 
+    /// Returns whether `job` is an input of `reader`, or an element of such an input.
+    pub(crate) fn is_read_by(&self, job: &Job, reader: &Job) -> bool {
+        // The sequence numbers rule out a job that only reuses the id of a purged one.
+        let is_input = |job: &Job| match job.sequence < reader.sequence {
+            true => reader.options().after.contains(job.id),
+            false => job.options().batch == Some(reader.id),
+        };
+        is_input(job) || self.array_of(job).is_some_and(is_input)
+    }
+
     /// Returns how many of a job's inputs are no longer stored.
     pub(crate) fn purged_inputs(&self, job: &Job) -> u64 {
         let named = job.options().after.as_slice().len();
@@ -64,13 +74,21 @@ impl Machine {
 
 /// Returns `None` if the job's output is unreadable.
 fn input_of(job: &Job) -> Option<Input> {
-    let (id, status) = (job.id, job.status);
+    let (id, status, is_array) = (job.id, job.status, job.is_array());
     if !status.is_final() {
         let result = Bytes::new();
-        return Some(Input { id, status, exit_code: None, error: None, result, cut: false });
+        return Some(Input {
+            id,
+            status,
+            exit_code: None,
+            error: None,
+            result,
+            cut: false,
+            is_array,
+        });
     }
     let view = job.with_output(job.view_here(false))?;
     let (result, cut) = (view.stdout(), view.is_stdout_cut());
     let error = view.error.filter(|_| status != Status::Completed);
-    Some(Input { id, status, exit_code: view.exit_code, error, result, cut })
+    Some(Input { id, status, exit_code: view.exit_code, error, result, cut, is_array })
 }

@@ -1,5 +1,6 @@
 //! Workers and their guard process.
 
+mod array_inputs;
 mod causes;
 mod checkpoints;
 mod commands;

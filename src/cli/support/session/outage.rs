@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Sends an idempotent request. Inside a job, repeats it for as long as an outage lasts.
-    pub(super) fn across_outage<I: Clone, T>(
+    pub(in crate::cli) fn across_outage<I: Clone, T>(
         &self,
         input: I,
         mut request: impl FnMut(I) -> Result<T, Error>,
