@@ -6,6 +6,10 @@ use crate::types::JobId;
 /// Maximum number of elements of an array.
 pub(crate) const ELEMENTS_MAX: u32 = 100_000;
 
+/// The metadata entry that holds an element's index.
+#[cfg(feature = "server")]
+pub(crate) const INDEX: &str = "index";
+
 /// How the refusal to cancel an array without its elements starts.
 pub(crate) const HAS_OPEN_ELEMENTS: &str = "the array has unfinished elements";
 

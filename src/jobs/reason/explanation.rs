@@ -37,14 +37,15 @@ impl DetailedExplanation {
         let queue = &self.queue;
         let left = |at: &Millis| roughly(at.since(self.now_ms));
         let ago = |at: &Millis| roughly(self.now_ms.since(*at));
+        // A name also matches the released form of its reason.
+        let has_reason = |name| self.reasons.iter().any(|it| it.name() == name);
         match reason {
             JobReason::Delayed { until_ms } => {
                 format!("It is scheduled to start in {}.", left(until_ms))
             }
             JobReason::Retry { attempt, until_ms, exit_code, error } => {
                 let before = attempt.saturating_sub(1);
-                // The name also matches the released form of that reason.
-                let will_fail = self.reasons.iter().any(|it| it.name() == "stale_inputs");
+                let will_fail = has_reason("stale_inputs");
                 let when = match until_ms {
                     Some(at) if will_fail => format!("is due in {}", left(at)),
                     Some(at) => format!("starts in {}", left(at)),
@@ -55,6 +56,9 @@ impl DetailedExplanation {
             }
             JobReason::After { job, status, worker, more } => {
                 after(*job, *status, worker.as_ref(), *more)
+            }
+            JobReason::Batch { .. } if has_reason("array") => {
+                "It is waiting for its elements.".into()
             }
             JobReason::Batch { open, submitted, is_closed } => batch(*open, *submitted, *is_closed),
             JobReason::Paused { since_ms } => {
@@ -122,11 +126,12 @@ impl DetailedExplanation {
             }
             JobReason::Ended { since_ms, attempt, worker, exit_code, error } => {
                 let by = match worker {
-                    Some(worker) => format!("in attempt {attempt} on {worker}"),
-                    None => format!("before attempt {attempt} started"),
+                    Some(worker) => format!(", in attempt {attempt} on {worker}"),
+                    None if has_reason("array") => String::new(),
+                    None => format!(", before attempt {attempt} started"),
                 };
                 let how = format_result(*exit_code, error.as_deref());
-                format!("It {} {} ago, {by}{how}.", self.status.as_str_past(), ago(since_ms))
+                format!("It {} {} ago{by}{how}.", self.status.as_str_past(), ago(since_ms))
             }
             worded_reason!(text) => text.clone(),
             JobReason::Unknown(keys) => keys.text.clone(),

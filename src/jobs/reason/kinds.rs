@@ -163,6 +163,10 @@ reasons! {
         }
         /// A retried callback waits until the failed jobs of its batch are retried too.
         BatchFailed = "batch_failed", blocks: true { failed: u64, submitted: u64 }
+        /// The job is an array.
+        Array = "array", blocks: false { submitted: u64, running: u64, failed: u64 }
+        /// An array's first element with this status. The reasons of a pending element follow.
+        Element = "element", blocks: false { job: JobId, status: Status }
         /// Every worker that could run the job reports that it accepts no jobs.
         WorkersStopping = "workers_stopping", blocks: true { workers: u64 }
         KeyInUse = "unique_key_in_use", blocks: true { job: JobId }

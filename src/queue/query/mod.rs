@@ -7,6 +7,7 @@ mod record;
 mod summaries;
 pub mod why;
 mod why_ahead;
+mod why_arrays;
 mod why_deadlock;
 mod why_groups;
 mod why_leases;

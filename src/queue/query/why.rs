@@ -20,7 +20,12 @@ impl Machine {
     pub(crate) fn explain(&self, id: JobId) -> Option<DetailedExplanation> {
         let job = self.jobs.get(&id)?;
         let interrupted = interrupted(job);
-        let reasons = match job.status {
+        let mut reasons: Vec<JobReason> = match job.status {
+            // An array runs no attempt, so no worker and no rule of its queue delays it.
+            Status::Pending if job.is_array() => {
+                let stopping = self.stopping_member(job).map(|it| stopping(self, it));
+                [self.deadlock(job), batch(job), stopping].into_iter().flatten().collect()
+            }
             Status::Pending => self.waits_for(job).into_iter().chain(interrupted).collect(),
             Status::Running => {
                 [running(job), self.lease_reason(job), interrupted].into_iter().flatten().collect()
@@ -31,6 +36,7 @@ impl Machine {
                 [ended(job), stopping, contact].into_iter().flatten().collect()
             }
         };
+        self.explain_elements(job, &mut reasons);
         Some(DetailedExplanation {
             id,
             queue: job.queue.clone(),
@@ -53,15 +59,13 @@ impl Machine {
 
     /// Returns all reasons why a job is pending. The list starts with the reasons that a free slot
     /// would not fix.
-    fn waits_for(&self, job: &Job) -> Vec<JobReason> {
+    pub(super) fn waits_for(&self, job: &Job) -> Vec<JobReason> {
         let known = self.indexes.queues().get(&job.queue);
         let rules = known.and_then(|queue| queue.rules.as_deref()).copied().unwrap_or_default();
         let running = known.map_or(0, Queue::active);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
         let rate = rules.wakes_ms().map(|at| self.calendar.to_wall(at)).zip(rules.rate);
-        // An array runs no attempt, so it needs no worker.
-        let offer = if job.is_array() { Offer::Free } else { self.offer_for(job) };
-        let (lack, full) = match offer {
+        let (lack, full) = match self.offer_for(job) {
             Offer::None(reason) => (Some(reason), None),
             Offer::Full(reason) => (None, Some(reason)),
             Offer::Free => (None, None),
@@ -242,11 +246,14 @@ fn batch(job: &Job) -> Option<JobReason> {
     let (open, submitted) = (members.open, members.submitted());
     if members.is_done() && members.ended_badly() > 0 {
         let failed = members.ended_badly();
-        let text = format!(
-            "It is waiting for its batch: {failed} of {} did not complete. Retry them, or retry \
-             this job with --ignore-after.",
-            count(submitted, "job", "jobs")
-        );
+        let text = match job.is_array() {
+            true => "It is waiting for a retry of the elements that did not complete.".into(),
+            false => format!(
+                "It is waiting for its batch: {failed} of {} did not complete. Retry them, or \
+                 retry this job with --ignore-after.",
+                count(submitted, "job", "jobs")
+            ),
+        };
         let reason = JobReason::BatchFailed { text, failed, submitted };
         return job.constraints().awaits_retries.then_some(reason);
     }

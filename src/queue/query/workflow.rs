@@ -86,12 +86,13 @@ impl Machine {
         (graphs, None)
     }
 
-    /// Searches breadth first, and returns whether it stopped at the limit.
+    /// Searches breadth first, and returns whether it stopped at the limit. Readers come first, so
+    /// that the largest array does not crowd out its dependents.
     fn connected_jobs<'a>(&'a self, origin: &'a Job) -> (Vec<&'a Job>, bool) {
         let (mut jobs, mut seen) = (vec![origin], BTreeSet::from([origin.sequence]));
         let mut visited = 0;
         while let Some(&job) = jobs.get(visited) {
-            for other in self.inputs_of(job).chain(self.readers_of(job)) {
+            for other in self.readers_of(job).chain(self.inputs_of(job)) {
                 if seen.insert(other.sequence) {
                     if jobs.len() == WORKFLOW_JOBS_MAX {
                         return (jobs, true);
@@ -215,9 +216,13 @@ impl Job {
         cut(name.filter(|name| !name.is_empty()).unwrap_or(self.queue.as_str()), NAME_BYTES_MAX)
     }
 
-    /// Returns whether the job ended while it was waiting for its inputs, and so never ran.
+    /// Returns whether the job ended while it was waiting for its inputs, and so never ran. That
+    /// includes an array with an element that did not complete.
     pub(crate) fn ended_waiting(&self) -> bool {
-        self.status.is_final() && self.extra.as_ref().is_some_and(|extra| extra.is_tied_up())
+        let is_tied_up = self.extra.as_ref().is_some_and(|extra| extra.is_tied_up());
+        let follows_element =
+            || self.is_array() && self.members().is_some_and(|it| it.ended_badly() > 0);
+        self.status.is_final() && (is_tied_up || follows_element())
     }
 }
 
@@ -277,6 +282,11 @@ impl WorkflowGraph<'_> {
 }
 
 impl Stage<'_> {
+    /// Returns whether the stage has only arrays, which an earlier stage shows by their elements.
+    pub(crate) fn repeats_elements(&self) -> bool {
+        !self.after.is_empty() && self.jobs.iter().all(|job| job.is_array())
+    }
+
     fn summary(&self) -> Option<WorkflowStage> {
         Some(WorkflowStage {
             name: self.name.into(),

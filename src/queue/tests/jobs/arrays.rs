@@ -3,7 +3,9 @@
 use proptest::prelude::*;
 
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
-use crate::jobs::command::{Command, Outcome, Pair, RetryOutcome, StatusUpdate, SubmitOutcome};
+use crate::jobs::command::{
+    Command, Limits, Outcome, Pair, RetryOutcome, StatusUpdate, SubmitOutcome,
+};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
@@ -12,9 +14,11 @@ use crate::jobs::options::Options;
 use crate::jobs::reason::JobReason;
 use crate::queue::tests::builders::{command_with, id, pair, verdict};
 use crate::queue::tests::rig::Rig;
-use crate::types::Level;
+use crate::types::{Level, QueueName};
 
 const ARRAY: u64 = 1;
+
+const MERGE: u64 = 2;
 
 fn element(position: u64) -> NewJob {
     let job = command_with(0, Options { batch: Some(id(ARRAY)), ..Options::default() });
@@ -57,10 +61,106 @@ fn an_array_needs_no_worker_and_is_not_a_job_of_its_task() {
     rig.submit_all([command_with(ARRAY, options), element(0)]);
     let lacks_worker = |job| {
         let reasons = rig.machine.explain(job).unwrap().reasons;
-        reasons.iter().any(|it| matches!(it, JobReason::NoWorker { .. }))
+        let mut own = reasons.iter().take_while(|it| !matches!(it, JobReason::Element { .. }));
+        own.any(|it| matches!(it, JobReason::NoWorker { .. }))
     };
     assert_eq!([id(ARRAY), element(0).id].map(lacks_worker), [false, true]);
     assert_eq!(rig.job(ARRAY).task(), None);
+}
+
+/// Returns a cluster that keeps no finished job, with an array and the job that waits for it.
+fn merged_array(level: Level, size: u32, is_in_batch: bool) -> Rig {
+    let mut rig = Rig::restoring(level).with_worker(4);
+    rig.apply(Command::SetLimits(Limits { finished_count_max: 0, ..Limits::default() }));
+    let hold = Options { hold: true, ..Options::default() };
+    let setup = Setup { array_size: Some(size), ..Setup::default() }.shared();
+    let batch = is_in_batch.then(|| id(MERGE));
+    let array = command_with(ARRAY, Options { setup, batch, ..hold.clone() });
+    if is_in_batch {
+        rig.submit_all([command_with(MERGE, hold), array]);
+        rig.apply(Command::CloseBatch(id(MERGE)));
+    } else {
+        let after = JobIds::new([id(ARRAY)]);
+        rig.submit_all([array, command_with(MERGE, Options { after, ..Options::default() })]);
+    }
+    rig.submit_all((0..size.into()).map(element));
+    rig
+}
+
+fn stored_elements(rig: &Rig, size: u32) -> usize {
+    (0..size.into()).filter(|position| rig.machine.job(element(*position).id).is_some()).count()
+}
+
+#[test]
+fn elements_are_kept_until_the_reader_of_their_array_has_completed() {
+    for is_in_batch in [false, true] {
+        for (level, kept) in [(Level::PLACEMENT, 0), (Level::ELEMENTS, 5)] {
+            let rig = &mut merged_array(level, 5, is_in_batch);
+            (0..5).for_each(|position| run(rig, position, true));
+            rig.settle();
+            assert_eq!((rig.status(ARRAY), stored_elements(rig, 5)), (Status::Completed, kept));
+            rig.run(MERGE, false);
+            rig.settle();
+            assert_eq!((rig.status(MERGE), stored_elements(rig, 5)), (Status::Failed, kept));
+            rig.retry(MERGE);
+            rig.run(MERGE, true);
+            rig.settle();
+            assert_eq!(stored_elements(rig, 5), 0);
+        }
+    }
+}
+
+#[test]
+fn elements_pass_to_the_reader_of_their_array_over_several_entries() {
+    let rig = &mut merged_array(Level::ELEMENTS, 400, false).unchecked();
+    (0..400).for_each(|position| run(rig, position, true));
+    let is_passed_on = |rig: &Rig, position| {
+        rig.machine.job(element(position).id).unwrap().retained_for() == Some(id(MERGE))
+    };
+    let passed_on = |rig: &Rig| (0..400).filter(|position| is_passed_on(rig, *position)).count();
+    assert!(passed_on(rig) < 100);
+    assert!(rig.settle() < 10);
+    assert_eq!(passed_on(rig), 400);
+}
+
+#[test]
+fn only_a_reader_of_an_array_reads_its_elements() {
+    for is_in_batch in [false, true] {
+        let rig = &mut merged_array(Level::ELEMENTS, 1, is_in_batch);
+        let after = JobIds::new([id(MERGE)]);
+        rig.submit_all([command_with(3, Options { after, ..Options::default() })]);
+        let element = rig.machine.job(element(0).id).unwrap();
+        let reads = |number| rig.machine.is_read_by(element, rig.job(number));
+        assert_eq!([ARRAY, MERGE, 3].map(reads), [true, true, false]);
+    }
+}
+
+#[test]
+fn a_failed_element_is_the_cause_of_the_failed_dependents_of_its_array() {
+    let rig = &mut merged_array(Level::ELEMENTS, 2, false);
+    run(rig, 0, true);
+    run(rig, 1, false);
+    let failed = &**rig.machine.job(element(1).id).unwrap();
+    let consequences = rig.machine.failed_because_of(&[failed]);
+    assert_eq!(consequences.iter().map(|job| job.id).collect::<Vec<_>>(), [id(MERGE)]);
+    assert_eq!(rig.machine.failed_input(rig.job(MERGE)).map(|job| job.id), Some(failed.id));
+}
+
+#[test]
+fn why_counts_the_elements_that_were_not_submitted() {
+    let rig = array(6, 2);
+    let text = rig.reason(ARRAY, "array");
+    assert!(text.contains("6 elements: 2 pending, 4 not submitted") && text.contains("--id"));
+    assert!(rig.machine.explain(id(ARRAY)).unwrap().keys().all(|it| !it.text.contains("batch")));
+}
+
+#[test]
+fn why_has_no_details_of_an_element_in_another_queue() {
+    let mut rig = array(1, 0);
+    rig.submit_all([NewJob { queue: QueueName::new("hidden").unwrap(), ..element(0) }]);
+    let why = rig.machine.explain(id(ARRAY)).unwrap();
+    assert_eq!(why.keys().map(|it| it.reason).collect::<Vec<_>>(), ["batch", "array", "element"]);
+    assert!(why.keys().all(|it| !it.text.contains("hidden")));
 }
 
 #[test]
