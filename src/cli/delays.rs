@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::cli::arrays::advice;
 use crate::cli::jobs::show_changed;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids::{self, Purpose};
@@ -12,6 +13,7 @@ use crate::cli::support::own_attempt::{note_next_step, own_attempt};
 use crate::cli::support::session::Session;
 use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
+use crate::jobs::job::Status;
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 
 /// Timeout for reading the options of the job that calls `retry-after`.
@@ -70,5 +72,9 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
 pub(super) fn run_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {
     let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
     let results = session.run_now(&ids)?.into_iter().map(|result| result.map(|()| "pending"));
-    show_changed(ids.into_iter().zip(results), "not changed", session, out)
+    let exit = show_changed(ids.iter().copied().zip(results), "not changed", session, out)?;
+    for array in advice::arrays_among(&ids, session) {
+        advice::suggest_for_elements(&array, Status::Pending, "run-now", session);
+    }
+    Ok(exit)
 }

@@ -159,6 +159,8 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
         out.json(&JobShape::of_record(&record))?;
     } else {
         describe(&record.job, show::record_fields(&record, session), args.reads.when(), out)?;
+        out.flush()?;
+        arrays::advice::point_to_elements(&record.job, session);
     }
     out.flush().map(|()| Exit::Ok)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
+use crate::cli::arrays::advice;
 use crate::cli::support::added_args::Added;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::exit::{Exit, Outcome, narrate};
@@ -96,7 +97,8 @@ struct PartShape {
 pub(crate) fn execute(options: &LogsOptions, session: &Session, out: &mut Out) -> Outcome {
     let (args, is_full) = (&options.args, options.added.full);
     let id = job_ids::to_see(&args.id, session)?;
-    let mut printer = Printer { id, session, out, attempt: 0, unfinished: Vec::new() };
+    let mut printer =
+        Printer { id, session, out, attempt: 0, unfinished: Vec::new(), is_array: None };
     if let Some(attempt) = options.added.attempt {
         return print_attempt(attempt, args.follow, &mut printer);
     }
@@ -152,6 +154,7 @@ fn print_attempt(attempt: u32, follows: bool, printer: &mut Printer<'_>) -> Outc
     let past = job.past.iter().map(|past| (past.attempt, past.fence, past.worker.clone()));
     let mut all = past.chain(last.map(|fence| (job.attempt, fence, job.worker.clone())));
     let Some((_, fence, worker)) = all.rfind(|(number, ..)| *number == attempt) else {
+        advice::point_to_elements(&job, session);
         let text = format!("job {id} has no record of attempt {attempt}");
         return Err(Failure::new(Exit::NotFound, text)
             .hint(format!("To list its latest attempts: {} show {id}", session.program())));
@@ -193,11 +196,26 @@ struct Printer<'a> {
     attempt: u32,
     /// See [`printed_part`].
     unfinished: Vec<u8>,
+    /// Looked up only for a job that has no attempt.
+    is_array: Option<bool>,
 }
 
 impl Printer<'_> {
+    /// Returns whether the job is an array, and says so the first time.
+    fn announce_if_array(&mut self) -> bool {
+        *self.is_array.get_or_insert_with(|| {
+            let arrays = advice::arrays_among(&[self.id], self.session);
+            arrays.iter().for_each(|array| advice::point_to_elements(array, self.session));
+            !arrays.is_empty()
+        })
+    }
+
     /// Prints an event and its notice.
     fn show(&mut self, event: &Heard) -> Result<(), Failure> {
+        let has_no_attempt = self.attempt == 0 && matches!(event, Heard::Waits | Heard::Over(_));
+        if has_no_attempt && self.announce_if_array() && matches!(event, Heard::Waits) {
+            return self.print(event);
+        }
         let is_unavailable = matches!(event, Heard::Later | Heard::Lost { .. });
         let outage = is_unavailable.then(|| out_of_contact(self.id, self.session)).flatten();
         if let Some(text) = outage.or_else(|| notice(event, self.attempt)) {

@@ -3,6 +3,7 @@
 pub use crate::compat::cli_result::*;
 use clap::Args;
 
+use crate::cli::arrays::advice;
 use crate::cli::submit::print_result;
 use crate::cli::support::added_args::Added;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -85,6 +86,7 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
 
 pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &mut Out) -> Outcome {
     let job = session.get(job_ids::to_see(&options.args.id, session)?)?;
+    advice::point_to_elements(&job, session);
     match job.status {
         Status::Completed if job.is_stdout_cut() && !options.added.partial => {
             print_long_result(&job, session, out)
@@ -93,12 +95,6 @@ pub(crate) fn execute_result(options: &ResultOptions, session: &Session, out: &m
             let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
             if let Some(path) = setup.and_then(|setup| setup.stdout_path.as_ref()) {
                 narrate(&format!("raftq: job {} has written its stdout to {path}", job.id));
-            }
-            if setup.is_some_and(|setup| setup.array_size.is_some()) {
-                let (id, program) = (job.id, session.program());
-                narrate(&format!(
-                    "raftq: job {id} is an array; for its elements' results: {program} inputs {id}"
-                ));
             }
             print_result(&job, session.json(), out)?;
             out.flush().map(|()| Exit::Ok)

@@ -16,7 +16,8 @@ use crate::types::JobId;
 /// Options of `update`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "A job keeps its id, its saved steps and its dependents. For a failed or \
-        cancelled job, pass the same options to raftq dead retry.\n\n\
+        cancelled job, pass the same options to raftq dead retry. The id of an array stands for \
+        its pending elements.\n\n\
         Prints one line per job, in the order given. Exit codes: 1 if a job is not pending, 3 if a \
         job does not exist, 6 if the outcome is unknown.\n\n\
         Example:\n  \
@@ -40,12 +41,13 @@ pub(super) fn run(args: &UpdateArgs, session: &Session, out: &mut Out) -> Outcom
     }
     let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
     let results = block_on(session.async_client().update_jobs(&ids, &correction));
-    let results = session
+    let (results, arrays) = session
         .told(results, Effect::Writes)
         .inspect_err(|failure| name_unchanged(&ids, "updated", failure, session))?;
     let first = ids.iter().zip(&results).find(|(_, result)| result.is_ok()).map(|(id, _)| *id);
     let results = results.into_iter().map(|it| each(it, Effect::Writes).map(|()| "pending"));
     let exit = show_changed(ids.into_iter().zip(results), "not updated", session, out)?;
+    arrays.iter().for_each(|array| narrate(&format!("raftq: {array}")));
     warn_if_too_large(first, &correction, session);
     Ok(exit)
 }

@@ -1,8 +1,11 @@
 //! The `workflow` subcommand, which shows, retries and cancels all jobs connected to one job.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 
 use crate::cli::dead::report_stale_results;
+use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::{Column, Out, Table};
@@ -13,6 +16,8 @@ use crate::format::shapes::workflow::{
     WorkflowChangedShape, WorkflowShape, format_counts, format_stale,
 };
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::jobs::options::Options;
+use crate::tasks::block_on;
 use crate::types::JobId;
 
 /// Options of `workflow`.
@@ -42,7 +47,7 @@ enum WorkflowVerb {
     Retry(Member),
     /// Cancel all pending and running jobs of a workflow.
     ///
-    /// Prints the number of jobs.
+    /// Names them on stderr, and prints their number.
     Cancel(Member),
 }
 
@@ -71,11 +76,41 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
         }
         WorkflowVerb::Cancel(member) => {
             let id = job_ids::one(&member.id, Purpose::Change, session)?;
-            let count = session.told(client.cancel_workflow(id), Effect::Writes)?;
-            show_count(id, count, &[], session, out)?;
+            let mut cancelled = Vec::new();
+            let cancel = session.async_client().cancel_workflow_naming(id, |id| cancelled.push(id));
+            let count = session.told(block_on(cancel), Effect::Writes);
+            name_cancelled(&cancelled, session);
+            show_count(id, count?, &[], session, out)?;
         }
     }
     out.flush().map(|()| Exit::Ok)
+}
+
+/// Names cancelled jobs on stderr, because a workflow can reach further than its user expects. An
+/// array stands for its elements.
+fn name_cancelled(ids: &[JobId], session: &Session) {
+    let mut arrays = BTreeSet::new();
+    let mut is_readable = true;
+    for part in ids.chunks(ASKED_AT_ONCE_MAX) {
+        let jobs = is_readable.then(|| session.get_all(part).ok()).flatten();
+        is_readable = jobs.is_some();
+        let mut jobs = jobs.into_iter().flatten();
+        for id in part {
+            let Some(Ok(job)) = jobs.next() else {
+                narrate(&format!("raftq: cancelled job {id}"));
+                continue;
+            };
+            let (options, queue) = (job.options.as_deref().unwrap_or(Options::NONE), &job.queue);
+            if options.array_size().is_some() {
+                arrays.insert(*id);
+                narrate(&format!(
+                    "raftq: cancelled array {id} in queue {queue}, with its unfinished elements"
+                ));
+            } else if !options.batch.is_some_and(|batch| arrays.contains(&batch)) {
+                narrate(&format!("raftq: cancelled job {id} in queue {queue}"));
+            }
+        }
+    }
 }
 
 fn show_count(

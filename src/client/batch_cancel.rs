@@ -47,7 +47,7 @@ impl Client {
             if ids.is_empty() {
                 return Ok(total);
             }
-            total += self.cancel_counting(&ids).await?;
+            total += self.cancel_counting(&ids, |_| {}).await?;
         }
         Err(Error::Invalid(format!(
             "cancelled {total} jobs, but batch {callback} keeps getting new ones: cancel its \
@@ -85,11 +85,18 @@ impl Client {
     }
 
     /// Cancels jobs and returns how many were cancelled. Skips jobs that have just finished.
-    pub(super) async fn cancel_counting(&self, ids: &[JobId]) -> Result<u64, Error> {
+    pub(super) async fn cancel_counting(
+        &self,
+        ids: &[JobId],
+        mut cancelled: impl FnMut(JobId),
+    ) -> Result<u64, Error> {
         let mut count = 0;
-        for result in self.cancel(ids).await? {
+        for (id, result) in ids.iter().zip(self.cancel(ids).await?) {
             match result {
-                Ok(_) => count += 1,
+                Ok(_) => {
+                    cancelled(*id);
+                    count += 1;
+                }
                 Err(no) if matches!(no.code, Code::FailedPrecondition | Code::NotFound) => {}
                 Err(refusal) => {
                     return Err(Error::Refused {

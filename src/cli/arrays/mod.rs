@@ -1,10 +1,11 @@
-//! What `wait` says about an array.
+//! What the subcommands say about an array.
+
+pub(super) mod advice;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use crate::cli::submit::array_args::INDEX;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::progress_line::Progress;
@@ -12,6 +13,7 @@ use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::clock;
 use crate::format::display::plain;
 use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::array::INDEX;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::{JobView, Status};
 use crate::types::JobId;
@@ -119,7 +121,13 @@ pub(super) fn summarize(job: &JobView, session: &Session) {
         narrate(&format!("  and {} more", members.failed - listed));
     }
     narrate(&format!("  To list them:  {program} list --batch {id} --status failed"));
-    narrate(&format!("  To retry them: {program} dead retry {id}"));
+    advice::suggest_retry(job, size, session);
+}
+
+/// Follows the description of an array with its progress, and says where its elements are.
+pub(super) fn describe(job: &JobView, session: &Session) {
+    summarize(job, session);
+    advice::point_to_elements(job, session);
 }
 
 /// Lists an array's first failed elements. A failed read only shortens the summary, because the

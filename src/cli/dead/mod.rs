@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::cli::arrays::{advice, counts};
 pub(in crate::cli) use crate::cli::dead::dependents::report_stale_results;
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, name_unchanged, show_changed};
 use crate::cli::show;
@@ -210,6 +211,25 @@ impl Operation<'_> {
         report_stale_results(changed, session)
     }
 
+    /// Says what the operation on an array has done to its elements and dependents.
+    fn report_elements(self, array: &JobView, elements: &Elements, session: &Session) {
+        let Some((members, size)) = counts(array) else { return };
+        if self != Self::Purge {
+            let count = counted_jobs(elements.of(array.id).len() as u64);
+            narrate(&format!("raftq: array {}: retried {count}", array.id));
+            advice::report_unretried(array.id, size, session);
+        } else if members.failed > 0 {
+            advice::suggest_for_elements(array, Status::Failed, "dead purge", session);
+        } else if members.cancelled > 0 {
+            advice::suggest_for_elements(
+                array,
+                Status::Cancelled,
+                "dead purge --cancelled",
+                session,
+            );
+        }
+    }
+
     /// Returns whether the operation applies to a job in this status. For a pending job, the
     /// cluster decides.
     fn applies_to(self, status: Status) -> bool {
@@ -384,18 +404,17 @@ fn named(
         |status| deed.applies_to(status) || cancelled_too && status == Status::Cancelled;
     let stopped = |failure: &Failure| name_unchanged(ids, deed.done(), failure, session);
     let (mut checks, mut picked, mut tied) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut outlines, mut arrays) = (Vec::new(), Vec::new());
+    let (mut outlines, mut arrays) = (Vec::new(), Vec::<JobView>::new());
     for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
         for found in session.get_all(chunk).inspect_err(stopped)? {
             checks.push(found.and_then(|job| {
-                let is_array =
-                    deed != Operation::Purge && dependents::options(&job).array_size().is_some();
-                let has_failures = job.members.is_some_and(|members| members.failed > 0);
-                let is_partly_failed = is_array && job.status == Status::Pending && has_failures;
-                if !applies_to(job.status) && !is_partly_failed {
+                let members = counts(&job).map(|(members, _)| members);
+                let is_partly_failed =
+                    job.status == Status::Pending && members.is_some_and(|it| it.failed > 0);
+                if !(applies_to(job.status) || is_partly_failed && deed != Operation::Purge) {
                     return Err(not_dead(&job, session));
                 }
-                arrays.extend(is_array.then_some((job.id, job.status)));
+                arrays.extend(members.map(|_| job.clone()));
                 picked.push(job.id);
                 if deed.keeps_order() && dependents::options(&job).is_tied() {
                     tied.push(job.id);
@@ -408,7 +427,9 @@ fn named(
     if deed != Operation::Purge {
         purged_inputs::warn(outlines.iter(), session);
     }
-    let listing = session.async_client().elements_to_retry(&arrays, cancelled_too);
+    let retried = arrays.iter().filter(|_| deed != Operation::Purge);
+    let retried: Vec<_> = retried.map(|array| (array.id, array.status)).collect();
+    let listing = session.async_client().elements_to_retry(&retried, cancelled_too);
     let elements =
         session.told(crate::tasks::block_on(listing), Effect::Reads).inspect_err(stopped)?;
     let sent = deed.send(&picked, &elements, session).inspect_err(stopped)?;
@@ -420,11 +441,10 @@ fn named(
         check.and_then(|()| sent.next().unwrap_or_else(omitted)).map(|()| deed.word())
     });
     let exit = show_changed(ids.iter().copied().zip(results), deed.not_done(), session, out)?;
-    for (id, _) in arrays.iter().filter(|(id, _)| changed.contains(id)) {
-        let count = counted_jobs(elements.of(*id).len() as u64);
-        narrate(&format!("raftq: array {id}: retried {count}"));
+    for array in arrays.iter().filter(|array| changed.contains(&array.id)) {
+        deed.report_elements(array, &elements, session);
     }
-    tied.retain(|id| arrays.iter().all(|(array, _)| array != id));
+    tied.retain(|id| arrays.iter().all(|array| array.id != *id));
     dependents::explain_blocked(&tied, session);
     deed.report(&changed, session);
     Ok(exit)

@@ -162,11 +162,14 @@ impl Client {
         Ok(elements)
     }
 
-    /// Selects the pending elements of the arrays among `ids`.
+    /// Selects the pending elements of these arrays.
     #[cfg(feature = "server")]
-    pub(super) async fn pending_elements(&self, ids: &[JobId]) -> Result<Elements, Error> {
+    pub(super) async fn pending_elements(
+        &self,
+        arrays: impl Iterator<Item = JobId>,
+    ) -> Result<Elements, Error> {
         let mut elements = Elements::default();
-        for (array, _) in self.arrays_among(ids).await? {
+        for array in arrays {
             let ids = self.elements_in(array, Status::Pending).await?;
             elements.0.insert(array, Selected { has_array: true, ids });
         }
@@ -179,7 +182,7 @@ impl Client {
     }
 
     /// Returns the id and status of each of these jobs that is an array.
-    pub(super) async fn arrays_among(&self, ids: &[JobId]) -> Result<Vec<(JobId, Status)>, Error> {
+    pub(crate) async fn arrays_among(&self, ids: &[JobId]) -> Result<Vec<(JobId, Status)>, Error> {
         let array = |job: JobView| job.options?.array_size().map(|_| (job.id, job.status));
         Ok(self.fetch_each(ids, array).await?.into_iter().flatten().flatten().collect())
     }

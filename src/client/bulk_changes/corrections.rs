@@ -1,15 +1,38 @@
 //! Changes the options of existing jobs, alone or as part of a retry.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use crate::client::bulk_changes::{Elements, Results, has_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::RetryMode;
-use crate::jobs::job::NewJob;
 use crate::jobs::job::correction::Correction;
+use crate::jobs::job::{JobView, NewJob, Status};
+use crate::jobs::options::Options;
+use crate::jobs::reason::count;
 use crate::types::JobId;
-use crate::wire::message::{BATCH_JOBS_MAX, Code, Refusal, Reply, Request};
+use crate::wire::message::{BATCH_JOBS_MAX, Code, Reply, Request};
+
+/// What an update did to the elements of an array.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UpdatedArray {
+    pub(crate) id: JobId,
+    pub(crate) changed: u64,
+    /// The elements that were not pending.
+    pub(crate) skipped: u64,
+}
+
+impl fmt::Display for UpdatedArray {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let changed = count(self.changed, "element", "elements");
+        let Self { id, skipped, .. } = self;
+        write!(
+            f,
+            "array {id}: updated {changed}, and skipped {skipped} that had started or finished"
+        )
+    }
+}
 
 impl Client {
     /// Changes the options of pending jobs, and of the pending elements of arrays.
@@ -17,17 +40,40 @@ impl Client {
         &self,
         ids: &[JobId],
         correction: &Correction,
-    ) -> Result<Results, Error> {
-        let elements = self.pending_elements(ids).await?;
+    ) -> Result<(Results, Vec<UpdatedArray>), Error> {
+        let pending_array = |job: JobView| {
+            job.options?.array_size().filter(|_| job.status == Status::Pending)?;
+            Some((job.id, job.members?.submitted()))
+        };
+        let arrays = self.fetch_each(ids, pending_array).await?;
+        let arrays: BTreeMap<JobId, u64> = arrays.into_iter().flatten().flatten().collect();
+        let elements = self.pending_elements(arrays.keys().copied()).await?;
         let (all, named) = (elements.expand(ids), BTreeSet::from_iter(ids));
         let mut results = self.correct(&all, correction, false).await?;
-        // An element may have started since it was listed, which is like starting just before.
-        for (_, result) in all.iter().zip(&mut results).filter(|(id, _)| !named.contains(id)) {
-            if result.as_ref().is_err_and(|it| it.message.starts_with("the job is ")) {
-                *result = Ok(());
+        let mut has_started = BTreeSet::new();
+        let mut is_changed = BTreeSet::new();
+        for (id, result) in all.iter().zip(&mut results) {
+            match result {
+                Ok(()) => drop(is_changed.insert(id)),
+                // An element may have started since it was listed, which is like starting earlier.
+                Err(refusal)
+                    if !named.contains(id) && refusal.message.starts_with("the job is ") =>
+                {
+                    has_started.insert(id);
+                    *result = Ok(());
+                }
+                Err(_) => {}
             }
         }
-        Ok(elements.collapse(ids, results))
+        let updated = arrays.into_iter().map(|(id, submitted)| {
+            let listed = elements.of(id);
+            let among =
+                |set: &BTreeSet<&JobId>| listed.iter().filter(|it| set.contains(it)).count();
+            let skipped = submitted.saturating_sub((listed.len() - among(&has_started)) as u64);
+            UpdatedArray { id, changed: among(&is_changed) as u64, skipped }
+        });
+        let updated = updated.collect();
+        Ok((elements.collapse(ids, results), updated))
     }
 
     /// Like [`Client::retry_with_elements`], but looks for the arrays among `ids` itself.
@@ -54,7 +100,7 @@ impl Client {
     }
 
     /// Changes the options of failed or cancelled jobs, and then retries the jobs that were
-    /// changed as one operation. A job keeps its new options even if its retry is rejected.
+    /// changed as one operation. A job whose retry is rejected gets its earlier options back.
     async fn correct_and_retry(
         &self,
         ids: &[JobId],
@@ -64,15 +110,49 @@ impl Client {
         if correction.is_empty() {
             return self.change_jobs(mode.action(), ids).await;
         }
-        let corrected = self.correct(ids, correction, true).await?;
-        let ready = ids.iter().zip(&corrected).filter(|(_, result)| result.is_ok());
+        let inverse =
+            |job: JobView| correction.inverse(job.options.as_deref().unwrap_or(Options::NONE));
+        let inverses = self.fetch_each(ids, inverse).await?;
+        let mut results = self.correct(ids, correction, true).await?;
+        let ready = ids.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ready: Vec<JobId> = ready.map(|(id, _)| *id).collect();
-        let mut retried = self.change_jobs(mode.action(), &ready).await?.into_iter();
-        let merge = |result: Result<(), Refusal>| match result {
-            Ok(()) => retried.next().ok_or_else(unexpected_reply),
-            Err(refusal) => Ok(Err(refusal)),
-        };
-        corrected.into_iter().map(merge).collect()
+        let retried = self.change_jobs(mode.action(), &ready).await;
+        let mut retries = retried.iter().flatten();
+        let mut rejected = Vec::new();
+        for ((id, inverse), result) in ids.iter().zip(inverses).zip(&mut results) {
+            if result.is_ok() {
+                let is_rejected = match &retried {
+                    Ok(_) => {
+                        result.clone_from(retries.next().ok_or_else(unexpected_reply)?);
+                        result.is_err()
+                    }
+                    Err(error) => error.is_definite(),
+                };
+                rejected.extend(inverse.filter(|_| is_rejected).map(|inverse| (*id, inverse)));
+            }
+        }
+        let unrestored = self.restore_options(&rejected).await;
+        retried?;
+        for (_, result) in ids.iter().zip(&mut results).filter(|(id, _)| unrestored.contains(id)) {
+            if let Err(refusal) = result {
+                refusal.message.push_str("; the job may still have the new options");
+            }
+        }
+        Ok(results)
+    }
+
+    /// Applies the inverse of a correction to each job. Returns the jobs for which that failed.
+    async fn restore_options(&self, jobs: &[(JobId, Correction)]) -> BTreeSet<JobId> {
+        let mut unrestored: BTreeSet<JobId> = jobs.iter().map(|(id, _)| *id).collect();
+        for alike in jobs.chunk_by(|one, other| one.1 == other.1) {
+            let Some((_, inverse)) = alike.first() else { continue };
+            let ids: Vec<JobId> = alike.iter().map(|(id, _)| *id).collect();
+            let Ok(results) = self.correct(&ids, inverse, true).await else { break };
+            for (id, _) in ids.iter().zip(results).filter(|(_, result)| result.is_ok()) {
+                unrestored.remove(id);
+            }
+        }
+        unrestored
     }
 
     async fn correct(

@@ -63,13 +63,22 @@ impl Client {
     /// As for [`Client::workflow`]. After another error, some jobs may be cancelled, and the call
     /// can be repeated.
     pub async fn cancel_workflow(&self, id: JobId) -> Result<u64, Error> {
+        self.cancel_workflow_naming(id, |_| {}).await
+    }
+
+    /// Like [`Client::cancel_workflow`], and passes each cancelled job to `cancelled`.
+    pub(crate) async fn cancel_workflow_naming(
+        &self,
+        id: JobId,
+        mut cancelled: impl FnMut(JobId),
+    ) -> Result<u64, Error> {
         let mut total = 0;
         for _ in 0..PASSES_MAX {
             let ids = self.whole_workflow(id).await?.unfinished;
             if ids.is_empty() {
                 return Ok(total);
             }
-            total += self.cancel_counting(&ids).await?;
+            total += self.cancel_counting(&ids, &mut cancelled).await?;
         }
         Err(rejection(Refusal::failed_precondition(format!(
             "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits \

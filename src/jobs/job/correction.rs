@@ -36,6 +36,20 @@ impl Correction {
         need.or_else(|| self.applied_to(Options::NONE).fault())
     }
 
+    /// Returns the correction that restores `options` after this one was applied to them.
+    #[cfg(feature = "server")]
+    pub(crate) fn inverse(&self, options: &Options) -> Self {
+        let Self { priority, timeout_ms, tags, slots, need } = self;
+        let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
+        Self {
+            priority: priority.map(|_| options.priority),
+            timeout_ms: timeout_ms.map(|_| options.timeout_ms.unwrap_or(0)),
+            tags: tags.as_ref().map(|_| options.tags.clone()),
+            slots: slots.map(|_| setup.slots.unwrap_or(1)),
+            need: need.iter().map(|(name, _)| (name.to_owned(), setup.need.get(name))).collect(),
+        }
+    }
+
     pub(crate) fn applied_to(&self, options: &Options) -> Options {
         let Self { priority, timeout_ms, tags, slots, need } = self;
         let mut options = options.clone();

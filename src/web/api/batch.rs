@@ -19,6 +19,7 @@ use crate::format::shapes::workflow::StaleShape;
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::types::{JobId, Tag};
+use crate::web::api::arrays;
 use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayloads;
 use crate::web::api::responses::Json;
@@ -185,17 +186,10 @@ pub(super) struct Results<'a> {
     jobs: Vec<Changed<'a>>,
     #[serde(flatten)]
     stale: StaleShape,
-    /// Present if no live worker has the slots or resources that the first changed job now needs.
+    /// Present if no live worker has the slots or resources that the first changed job now needs,
+    /// or if the change has left out elements of an array.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
-}
-
-fn changed<T>(
-    ids: &[JobId],
-    results: &[Result<T, Refusal>],
-    word: impl Fn(&T) -> &'static str,
-) -> Json<Results<'static>> {
-    Json::new(&results_of(ids, results, word))
 }
 
 fn results_of<'a, T>(
@@ -214,7 +208,7 @@ pub(super) async fn cancel(call: Call, body: IdsBody) -> Result<Json<Results<'st
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
     let results = call.client().cancel(&ids).await?;
-    Ok(changed(&ids, &results, |status| status.as_str()))
+    Ok(Json::new(&results_of(&ids, &results, |status| status.as_str())))
 }
 
 /// Declares a body with ids, its own keys, and the keys that correct a job. `#[serde(flatten)]`
@@ -299,8 +293,9 @@ pub(super) async fn update(
     if let Some(fault) = correction.fault() {
         return Err(Refusal::invalid(fault));
     }
-    let results = call.client().update_jobs(&ids, &correction).await?;
+    let (results, arrays) = call.client().update_jobs(&ids, &correction).await?;
     let warning = size_warning(&call, &succeeded(&ids, &results), &correction).await;
+    let warning = warning.or(arrays.iter().find(|it| it.skipped > 0).map(ToString::to_string));
     Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "pending") }))
 }
 
@@ -316,13 +311,15 @@ async fn size_warning(call: &Call, changed: &[JobId], correction: &Correction) -
 pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
+    let warning = arrays::unchanged_elements(&call, &ids).await;
     let results = call.client().run_now(&ids).await?;
-    Ok(changed(&ids, &results, |()| "pending"))
+    Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "pending") }))
 }
 
 pub(super) async fn purge(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
     let ids = parse_ids(&body.ids)?;
+    let warning = arrays::unchanged_elements(&call, &ids).await;
     let results = call.client().purge(&ids).await?;
-    Ok(changed(&ids, &results, |()| "purged"))
+    Ok(Json::new(&Results { warning, ..results_of(&ids, &results, |()| "purged") }))
 }

@@ -22,6 +22,7 @@ use crate::jobs::text_search::Text;
 use crate::queue::query::list::Filter;
 use crate::replica::reads::from_image::{job_record, no_such_job, visible_job};
 use crate::types::{Fence, GroupName, JobId, QueueName};
+use crate::web::api::arrays;
 use crate::web::api::handler::Input;
 use crate::web::api::lossy_text::LossyText;
 use crate::web::api::responses::{Created, Json, Read, ResultBytes};
@@ -166,6 +167,9 @@ pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
     let mut response = response::bytes(StatusCode::OK, kind, job.stdout());
     if job.is_stdout_cut() {
         response.headers_mut().insert("x-raftq-truncated", HeaderValue::from_static("true"));
+    }
+    if job.members.is_some() {
+        arrays::point_to_elements(&call, id, &mut response).await;
     }
     Ok(ResultBytes(response))
 }

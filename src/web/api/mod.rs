@@ -1,5 +1,6 @@
 //! The API under `/api/v1/`: `routes` lists the routes, and `openapi` describes them.
 
+mod arrays;
 pub(crate) mod backup;
 mod batch;
 mod checkpoints;

@@ -16,6 +16,7 @@ use crate::client::error::Error;
 use crate::client::output::{Heard, OutputReader};
 use crate::net::shared::Ctx;
 use crate::types::JobId;
+use crate::web::api::arrays;
 use crate::web::api::responses::Text;
 use crate::web::request::Call;
 use crate::web::response;
@@ -46,6 +47,11 @@ pub(super) async fn get(mut call: Call) -> Result<Text, Refusal> {
     let mut reader = if follow { reader.follow() } else { reader };
     // The first item shows whether the job exists.
     let first = reader.next().await?;
+    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
+    let mut answer = response::bytes(StatusCode::OK, kind, Bytes::new());
+    if !matches!(first, Some(Heard::Attempt { .. })) {
+        arrays::point_to_elements(&call, id, &mut answer).await;
+    }
     let printed = Printed { ctx: call.ctx, reader, first, retries: follow || !is_full, is_full };
     let parts = unfold(Some(printed), |printed| async move {
         let mut printed = printed?;
@@ -54,8 +60,6 @@ pub(super) async fn get(mut call: Call) -> Result<Text, Refusal> {
         let rest = part.is_ok().then_some(printed);
         Some((part.map(Frame::data), rest))
     });
-    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
-    let mut answer = response::bytes(StatusCode::OK, kind, Bytes::new());
     answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     *answer.body_mut() = UnsyncBoxBody::new(StreamBody::new(parts));
     Ok(Text(answer))

@@ -1,6 +1,7 @@
 //! The command line and `scripts/cluster.sh`, mostly against a fake node.
 
 mod answers;
+mod array_ids;
 mod arrays;
 mod batch;
 mod bulk;
