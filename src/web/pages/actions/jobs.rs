@@ -23,6 +23,9 @@ use crate::wire::reads::Consistency;
 /// Maximum jobs that an action selects by id.
 const JOBS_MAX: usize = 10_000;
 
+/// The field that extends a retry to the jobs that failed because of its targets.
+pub(crate) const DEPENDENTS: &str = "dependents";
+
 const SEARCH_TIMED_OUT: &str = "the search timed out: narrow the filter, or use the command line";
 
 /// Jobs that a confirmation lists as examples.
@@ -125,6 +128,9 @@ impl Operation {
         };
         let explanation = html! {
             p { (consequence) }
+            @if self == Self::Purge && targets.iter().any(|job| job.is_array()) {
+                p .notice { "The elements of an array are deleted only if they are selected too." }
+            }
             ul .examples {
                 @for job in targets.iter().take(EXAMPLES) {
                     li .line { (job_label(job)) }
@@ -225,12 +231,16 @@ async fn confirm_similar(
 }
 
 /// Offers to extend a retry to the jobs that failed because of its targets.
-fn offer_dependents(machine: &Machine, operation: Operation, targets: &[&Job]) -> Markup {
+pub(crate) fn offer_dependents(
+    machine: &Machine,
+    operation: Operation,
+    targets: &[&Job],
+) -> Markup {
     let count =
         if operation == Operation::Retry { machine.failed_because_of(targets).len() } else { 0 };
     html! {
         @if count > 0 { p .choices { label {
-            input type="checkbox" name="dependents" value="yes" checked;
+            input type="checkbox" name=(DEPENDENTS) value="yes" checked;
             "Also retry the " (jobs(count as u64)) " that failed because of "
             (if targets.len() == 1 { "this job" } else { "these" })
         } } }
@@ -241,6 +251,16 @@ fn offer_dependents(machine: &Machine, operation: Operation, targets: &[&Job]) -
 fn target_ids(machine: &Machine, targets: &[&Job], with_dependents: bool) -> Vec<JobId> {
     let dependents = if with_dependents { machine.failed_because_of(targets) } else { Vec::new() };
     targets.iter().chain(&dependents).map(|job| job.id).collect()
+}
+
+/// Returns the jobs that have failed because of these.
+pub(super) async fn failed_dependents(call: &Call, ids: Vec<JobId>) -> Result<Vec<JobId>, Refusal> {
+    replica_queries::queue(&call.ctx, Consistency::Linearizable, move |machine| {
+        let causes: Vec<&Job> =
+            ids.iter().filter_map(|id| machine.job(*id)).map(|it| &**it).collect();
+        machine.failed_because_of(&causes).iter().map(|job| job.id).collect()
+    })
+    .await
 }
 
 /// Returns the failed jobs that have the same queue and cause as the job `like`.
@@ -302,8 +322,7 @@ async fn targets(
     let (filter, like) = (form.text("filter")?, form.get::<JobId>("like")?);
     let (entry, count) = (form.get("entry")?.map(Index), form.get::<usize>("count")?);
     let is_confirmed = form.text("confirmed")?.is_some();
-    let with_dependents =
-        operation == Operation::Retry && entry.is_some() && form.text("dependents")?.is_some();
+    let with_dependents = operation == Operation::Retry && form.text(DEPENDENTS)?.is_some();
     let ids: Vec<JobId> = match (filter, like, entry) {
         (Some(filter), _, Some(entry)) if is_confirmed => {
             let filter = parse_filter(frame, &filter)?;
@@ -324,7 +343,13 @@ async fn targets(
             };
             at_entry(call, entry, select).await?
         }
-        _ => selected_ids(form)?,
+        _ => {
+            let mut ids = selected_ids(form)?;
+            if with_dependents {
+                ids.extend(failed_dependents(call, ids.clone()).await?);
+            }
+            ids
+        }
     };
     if ids.is_empty() { Err(Refusal::invalid("no matching jobs")) } else { Ok(ids) }
 }
@@ -384,7 +409,7 @@ pub(super) async fn with_stale_results(call: &Call, retried: &[JobId], message: 
 }
 
 /// Retries jobs, except those that would block an ordered group. The results are in no order.
-async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Refusal> {
+pub(super) async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Refusal> {
     let (client, listed) = (call.client(), ids.to_vec());
     let (unchanged, mode) = (Correction::default(), RetryMode::default());
     if let [_] = ids {

@@ -15,7 +15,7 @@ use hyper::header::{ACCEPT, HOST, HeaderValue, REFERER};
 use maud::html;
 
 use self::confirmation::Confirmation;
-pub(crate) use self::jobs::Operation;
+pub(crate) use self::jobs::{DEPENDENTS, Operation, offer_dependents};
 pub(crate) use self::update::{RETRY_CORRECTED, UPDATE};
 use self::workflow::WorkflowAction;
 pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};

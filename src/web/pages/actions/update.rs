@@ -9,7 +9,7 @@ use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::PRIORITY_DEFAULT;
 use crate::types::JobId;
-use crate::web::pages::actions::jobs::with_stale_results;
+use crate::web::pages::actions::jobs::{DEPENDENTS, failed_dependents, retry, with_stale_results};
 use crate::web::pages::actions::submit::redirect;
 use crate::web::pages::actions::{Outcome, required};
 use crate::web::query::Query;
@@ -27,16 +27,28 @@ pub(super) async fn perform(
     let id: JobId = required(form.get("id")?, "id")?;
     let mode = RetryMode { ignores_after: false, restarts: form.text("restart")?.is_some() };
     let correction = correction(form)?;
+    let with_dependents = form.text(DEPENDENTS)?.is_some();
     form.end()?;
-    let (results, message) = match (is_retry, correction.is_empty()) {
-        (true, _) => (call.client().retry_corrected(&[id], &correction, mode).await?, "requeued"),
-        (false, false) => (call.client().update_jobs(&[id], &correction).await?, "updated"),
-        (false, true) => (Vec::new(), "unchanged"),
+    let message = if is_retry {
+        let dependents =
+            if with_dependents { failed_dependents(call, vec![id]).await? } else { Vec::new() };
+        first_refusal(call.client().retry_corrected(&[id], &correction, mode).await?)?;
+        if !dependents.is_empty() {
+            first_refusal(retry(call, &dependents).await?)?;
+        }
+        with_stale_results(call, &[id], "Job requeued.".into()).await
+    } else if correction.is_empty() {
+        "Job unchanged.".into()
+    } else {
+        let (results, arrays) = call.client().update_jobs(&[id], &correction).await?;
+        first_refusal(results)?;
+        arrays.first().map_or_else(|| "Job updated.".into(), ToString::to_string)
     };
-    results.into_iter().collect::<Result<(), Refusal>>()?;
-    let message = format!("Job {message}.");
-    let message = if is_retry { with_stale_results(call, &[id], message).await } else { message };
     Ok(redirect(call, message, format!("jobs/{id}")).await)
+}
+
+fn first_refusal(results: Vec<Result<(), Refusal>>) -> Result<(), Refusal> {
+    results.into_iter().collect()
 }
 
 /// Reads the fields that the user has edited, so that the form undoes no concurrent update. An

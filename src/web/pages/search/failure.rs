@@ -30,10 +30,11 @@ pub(crate) struct Group<'a> {
     pub(crate) newest: &'a Job,
 }
 
-/// Groups failed jobs, which must be ordered newest first. The largest group comes first.
+/// Groups failed jobs, which must be ordered newest first. The largest group comes first. An array
+/// that follows its elements is not a cause of its own.
 pub(crate) fn groups<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> {
     let mut groups: BTreeMap<(&QueueName, String), (u64, &Job)> = BTreeMap::new();
-    for job in jobs {
+    for job in jobs.filter(|job| !(job.is_array() && job.ended_waiting())) {
         groups.entry((&job.queue, cause(job).unwrap_or_default())).or_insert((0, job)).0 += 1;
     }
     let group = |((_, cause), (count, newest))| Group { cause, count, newest };

@@ -25,17 +25,23 @@ pub(crate) struct Node<'a> {
 
 /// Returns the nodes by ascending row. `origin` is the job whose workflow was asked for.
 pub(crate) fn outline<'a>(graph: &'a WorkflowGraph<'a>, origin: JobId) -> Vec<Node<'a>> {
-    let stages: Vec<Numbered<'a>> = graph.stages.iter().enumerate().collect();
+    let stages = graph.stages.iter().enumerate().filter(|(_, stage)| !stage.repeats_elements());
+    let stages: Vec<Numbered<'a>> = stages.collect();
     let levels: Vec<_> = stages.chunk_by(|one, other| one.1.depth == other.1.depth).collect();
     let levels: Vec<_> = levels.iter().zip(shown_levels(graph, &levels, origin)).collect();
     let rows = levels.chunk_by(|one, other| !one.1 && !other.1).map(|run| match run {
         [(level, _)] => split(level),
         _ => vec![run.iter().flat_map(|(level, _)| level.iter().copied()).collect()],
     });
-    let (mut nodes, mut node_of) = (Vec::new(), vec![None; stages.len()]);
+    let (mut nodes, mut node_of) = (Vec::new(), vec![None; graph.stages.len()]);
     for (row, groups) in rows.enumerate() {
         for group in groups {
             let inputs = group.iter().flat_map(|(_, stage)| &stage.after);
+            // A job that waits for an array follows that array's elements.
+            let inputs = inputs.flat_map(|at| {
+                let arrays = graph.stages.get(*at).filter(|stage| stage.repeats_elements());
+                arrays.into_iter().flat_map(|stage| &stage.after).chain([at])
+            });
             let after = inputs.filter_map(|at| *node_of.get(*at)?).collect_set();
             for (at, _) in &group {
                 *node_of.get_mut(*at).expect("every stage has an entry") = Some(nodes.len());

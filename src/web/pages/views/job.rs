@@ -23,7 +23,7 @@ use crate::web::pages::actions::{Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
 use crate::web::pages::search::{State, awaits_retry};
 use crate::web::pages::views::job_output::{self, LiveOutput};
-use crate::web::pages::views::{job_checkpoints, job_edit, job_relations, wait_reasons};
+use crate::web::pages::views::{array, job_checkpoints, job_edit, job_relations, wait_reasons};
 use crate::web::pages::widgets::buttons::{button, confirmed, confirmed_primary, primary};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{count, meter, number, sentence, short};
@@ -46,7 +46,8 @@ pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal>
     let live = if is_running { Some(LiveOutput::fetch(&call, id).await) } else { None };
     draw(call, Tab::Jobs, move |seen, frame| {
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
-        Ok(content(seen, frame, job, live.as_ref(), reveals_env))
+        let array = array::content(seen, frame, job, reveals_env);
+        Ok(array.unwrap_or_else(|| content(seen, frame, job, live.as_ref(), reveals_env)))
     })
     .await
 }

@@ -1,6 +1,8 @@
 //! One module per page, and the health checks that the overview and the cluster page share.
 
+mod array;
 pub(super) mod batch;
+mod batch_members;
 mod certificates;
 pub(super) mod cluster;
 pub(super) mod cron;

@@ -20,6 +20,12 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
         frame.require(Right::Submit)?;
         let Some(id) = like else { return Ok(content(frame, None)) };
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
+        if job.is_array() {
+            return Err(Refusal::failed_precondition(format!(
+                "job {id} is an array, which cannot be duplicated: duplicate one of its elements, \
+                 or use `raftq submit --array`"
+            )));
+        }
         if let Some(input) = describe_input(job) {
             return Err(Refusal::failed_precondition(format!(
                 "job {id} cannot be duplicated, because it receives the {input} and a copy would \

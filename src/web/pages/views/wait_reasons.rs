@@ -21,13 +21,22 @@ pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
     let why = why.advanced_to(frame.now);
     // Other parts of the page show where a job runs, its lease, and how it ended.
     let is_shown = |it: &&JobReason| {
-        !matches!(it, JobReason::Running { .. } | JobReason::Ended { .. } | JobReason::Lease { .. })
+        let is_batch_of_array = job.is_array() && matches!(it, JobReason::Batch { .. });
+        !is_batch_of_array
+            && !matches!(
+                it,
+                JobReason::Running { .. } | JobReason::Ended { .. } | JobReason::Lease { .. }
+            )
     };
     let reasons: Vec<&JobReason> = why.reasons.iter().filter(is_shown).collect();
     html! {
         @if !reasons.is_empty() {
             section #why {
-                h2 { @if job.status == Status::Pending { "Why it is waiting" } @else { "Notes" } }
+                h2 {
+                    @if job.is_array() { "Status of the elements" }
+                    @else if job.status == Status::Pending { "Why it is waiting" }
+                    @else { "Notes" }
+                }
                 ul .findings { @for reason in reasons {
                     li .holds[reason.holds()] .neutral[!reason.holds()] {
                         span {

@@ -8,7 +8,7 @@ use crate::queue::job::Job;
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::{State, failure};
 use crate::web::pages::widgets::body::job_label;
-use crate::web::pages::widgets::display::{meter, short};
+use crate::web::pages::widgets::display::{badge, meter, number, short};
 use crate::web::pages::widgets::links::{job_url, to_group, to_queue, to_worker};
 use crate::web::pages::widgets::states::state_badge;
 
@@ -51,6 +51,8 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
                 a .line href=(job_url(frame, job.id)) { (job_label(job)) }
                 div .line .detail {
                     span .mono { (short(job.id)) }
+                    @if let Some(index) = job.element_index() { " " span .group { "index " (index) } }
+                    @if job.is_array() { " " span .group { "array" } }
                     @if let Some(group) = job.group() {
                         " " span .group title="Group" { (to_group(frame, &job.queue, group)) }
                     }
@@ -63,7 +65,9 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
                 }
             }
             td .state {
-                (state_badge(State::of(job))) " "
+                @if job.is_array() && !job.status.is_final() { (badge("running", "In progress")) }
+                @else { (state_badge(State::of(job))) }
+                " "
                 div .line .detail { (state_detail(frame, job)) }
             }
             td .name { (to_queue(frame, &job.queue)) }
@@ -87,6 +91,8 @@ fn state_detail(frame: &Frame, job: &Job) -> Markup {
                 (meter(progress.percent.into(), 100, "Progress")) " "
                 (progress.percent) "% " (progress.note)
             }
+        } @else if let Some((members, size)) = job.members().zip(job.options().array_size()) {
+            (number(members.submitted() - members.open)) " of " (number(size.into())) " finished"
         } @else if let Some(until) = frame.calendar.held_until(job).filter(|_| job.status == Status::Pending) {
             @if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
             " " (frame.ago(until))

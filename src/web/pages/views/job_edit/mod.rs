@@ -7,9 +7,10 @@ use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
 use crate::queue::job::{Job, Kind};
+use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::{JobId, Tag};
-use crate::web::pages::actions::{RETRY_CORRECTED, UPDATE};
+use crate::web::pages::actions::{Operation, RETRY_CORRECTED, UPDATE, offer_dependents};
 use crate::web::pages::layout::{Content, Frame, Tab, draw};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::short;
@@ -27,7 +28,7 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
                  command needs a token that allows commands"
             ))
         })?;
-        Ok(content(frame, job, title, seen.machine.has_stale_work(job)))
+        Ok(content(seen.machine, frame, job, title))
     })
     .await
 }
@@ -43,8 +44,20 @@ pub(super) fn title(frame: &Frame, job: &Job) -> Option<&'static str> {
     }
 }
 
-fn content(frame: &Frame, job: &Job, title: &'static str, is_stale: bool) -> Content {
-    let (options, size, is_pending) = (job.options(), job.size(), job.status == Status::Pending);
+/// Returns the job whose options stand for this one. An array has none of the options of its
+/// elements, so it shows those of an element that an edit would change.
+pub(super) fn example<'a>(machine: &'a Machine, job: &'a Job) -> &'a Job {
+    if !job.is_array() {
+        return job;
+    }
+    let changed = machine.elements_in(job, job.status).next();
+    changed.or_else(|| machine.inputs_of(job).next()).unwrap_or(job)
+}
+
+fn content(machine: &Machine, frame: &Frame, job: &Job, title: &'static str) -> Content {
+    let (example, is_pending) = (example(machine, job), job.status == Status::Pending);
+    let (options, size, is_stale) =
+        (example.options(), example.size(), machine.has_stale_work(job));
     let tags: Vec<&str> = options.tags.as_slice().iter().map(Tag::as_str).collect();
     let fields = [
         ("need", "Needs (NAME=AMOUNT)", size.needs.to_string(), "none"),
@@ -60,7 +73,11 @@ fn content(frame: &Frame, job: &Job, title: &'static str, is_stale: bool) -> Con
             input type="hidden" name="do" value=(if is_pending { UPDATE } else { RETRY_CORRECTED });
             input type="hidden" name="id" value=(job.id);
             p .wide .line { (job_label(job)) }
-            p .wide .dim { "The job keeps its id, its saved steps and its dependents." }
+            p .wide .dim {
+                @if !job.is_array() { "The job keeps its id, its saved steps and its dependents." }
+                @else if is_pending { "This changes the array's pending elements." }
+                @else { "This changes and retries the array's failed elements." }
+            }
             @for (name, label, value, placeholder) in &fields {
                 label .wide[*name == "need"] {
                     (label) input name=(name) value=(value) placeholder=(placeholder);
@@ -76,6 +93,9 @@ fn content(frame: &Frame, job: &Job, title: &'static str, is_stale: bool) -> Con
                         @if is_stale { " (required, because an input ran again)" }
                     }
                 }
+            }
+            @if job.is_array() && !is_pending {
+                div .wide { (offer_dependents(machine, Operation::Retry, &[job])) }
             }
             p .form-error .wide role="alert" {}
             div .wide .actions {

@@ -157,10 +157,11 @@ fn actions(frame: &Frame, id: JobId, counts: StatusCounts) -> Markup {
 
 fn progress(frame: &Frame, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> Markup {
     let end = |job: &&Job| job.ending.as_ref().map_or(frame.now, |ending| ending.finished_ms);
+    let stages = graph.stages.iter().filter(|stage| !stage.repeats_elements()).count();
     let start = graph.jobs.first().map(|job| job.created_ms);
     html! {
         (number(counts.completed)) " of " (jobs(counts.total())) " completed in "
-        (count(graph.stages.len() as u64, "stage", "stages")) "."
+        (count(stages as u64, "stage", "stages")) "."
         @if let Some((start, end)) = start.zip(graph.jobs.iter().map(end).max()) {
             " Submitted " (frame.when(start))
             @if counts.pending + counts.running == 0 { ", took " (roughly(end.since(start))) }

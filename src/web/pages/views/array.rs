@@ -1,0 +1,177 @@
+//! The page for an array: its progress, its failed indexes and its elements.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use crate::collections;
+use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::array::INDEX;
+use crate::jobs::job::Status;
+use crate::jobs::options::Options;
+use crate::queue::job::Job;
+use crate::web::pages::actions::{DEPENDENTS, Operation};
+use crate::web::pages::layout::{Content, Frame, Seen};
+use crate::web::pages::search::failure::{self, GROUPED_MAX};
+use crate::web::pages::search::{State, Terms};
+use crate::web::pages::views::{batch_members, job_edit, job_relations, wait_reasons};
+use crate::web::pages::widgets::buttons::{confirmed, primary};
+use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::display::{badge, count, number, short};
+use crate::web::pages::widgets::links::{
+    breadcrumb, job_url, list_url, to_batch, to_queue, workflow_url,
+};
+use crate::web::pages::widgets::states::state_badge;
+use crate::web::pages::widgets::{body, failure_box, options};
+
+/// Maximum number of different errors to list.
+const ERRORS_MAX: usize = 20;
+
+/// Maximum indexes to list for one error.
+const INDEXES_MAX: usize = 50;
+
+/// Returns `None` if the job is not an array.
+pub(super) fn content(
+    seen: &Seen<'_>,
+    frame: &Frame,
+    job: &Job,
+    reveals_env: bool,
+) -> Option<Content> {
+    let (members, size) = (job.members()?, u64::from(job.options().array_size()?));
+    let path = format!("jobs/{}", job.id);
+    let is_running = seen.machine.elements_in(job, Status::Running).next().is_some();
+    let page = html! {
+        (breadcrumb(frame, "jobs", "Jobs", &format!("Array {}", short(job.id))))
+        div .title {
+            h1 { (body::job_label(job)) }
+            @if job.status.is_final() { (state_badge(State::of(job))) }
+            @else if is_running { (state_badge(State::Running)) }
+            @else { (badge("ready", "Pending")) }
+            (actions(seen, frame, job, members))
+        }
+        div .columns {
+            div {
+                (batch_members::progress(members, size, ("element", "elements")))
+                (failure_box::own(frame, job))
+                (failed_indexes(seen, frame, job, members))
+                @if job.status == Status::Pending { (wait_reasons::section(seen, frame, job)) }
+                (job_relations::dependents(seen, frame, job))
+                (batch_members::members(seen, frame, job.id, members, "Elements"))
+            }
+            div {
+                (details(frame, job, size))
+                @let example = job_edit::example(seen.machine, job);
+                (options::section(frame, &without_element_keys(example), &path, reveals_env))
+            }
+        }
+        (Equivalent::new(&format!("show {}", job.id), &path).render(frame))
+    };
+    Some(Content::live(format!("Array {}", body::job_preview(job)), page))
+}
+
+/// Returns the options that an element shares with the others.
+fn without_element_keys(element: &Job) -> Options {
+    let options = element.options();
+    let meta = options.meta.iter().filter(|(key, _)| *key != INDEX).collect();
+    Options { meta, ..options.clone() }
+}
+
+fn actions(seen: &Seen<'_>, frame: &Frame, job: &Job, members: &Members) -> Markup {
+    let (id, state) = (job.id.to_string(), State::of(job));
+    let may_retry = Operation::Retry.applies_to(state) || members.failed > 0;
+    let label = match seen.machine.failed_because_of(&[job]).len() as u64 {
+        0 => "Retry what failed".into(),
+        others => format!("Retry what failed, and {}", count(others, "dependent", "dependents")),
+    };
+    html! {
+        div .actions {
+            @if may_retry {
+                (primary(frame, &label, Operation::Retry.action(), &[("id", &id), (DEPENDENTS, "yes")]))
+            }
+            @if let Some(title) = job_edit::title(frame, job) {
+                a .button href=(frame.link(&format!("jobs/{id}/edit"))) { (title) }
+            }
+            a .button href=(workflow_url(frame, job.id)) { "View workflow" }
+            @for operation in [Operation::Cancel, Operation::Purge] {
+                @if operation.applies_to(state) {
+                    (confirmed(frame, operation.label(), operation.action(), &[("id", &id)]))
+                }
+            }
+        }
+    }
+}
+
+/// Lists the failed indexes by error, starting with the most common error.
+fn failed_indexes(seen: &Seen<'_>, frame: &Frame, array: &Job, members: &Members) -> Markup {
+    let mut by_error = BTreeMap::<String, Vec<&Job>>::new();
+    for element in seen.machine.elements_in(array, Status::Failed).take(GROUPED_MAX) {
+        by_error.entry(failure::summary(element).unwrap_or_default()).or_default().push(element);
+    }
+    let mut groups: Vec<_> = by_error.into_iter().collect();
+    collections::sort_by_key(&mut groups, |(_, jobs)| {
+        (Reverse(jobs.len()), jobs.first().map(|job| job.sequence))
+    });
+    groups.truncate(ERRORS_MAX);
+    let listed: usize = groups.iter().map(|(_, jobs)| jobs.len().min(INDEXES_MAX)).sum();
+    let terms = Terms::default().with("batch", array.id).with("status", "failed");
+    html! {
+        @if !groups.is_empty() {
+            section #failed {
+                div .title {
+                    h2 { "Failed elements" }
+                    a .actions href=(list_url(frame, &terms)) { "All failed elements" }
+                }
+                div .table { table .cards {
+                    thead { tr { th .end { "Elements" } th { "Error and indexes" } } }
+                    tbody { @for (error, jobs) in &groups { (failure_row(frame, error, jobs)) } }
+                } }
+                @if (listed as u64) < members.failed {
+                    p .note { "Showing " (listed) " of " (number(members.failed)) " indexes." }
+                }
+            }
+        }
+    }
+}
+
+fn failure_row(frame: &Frame, error: &str, elements: &[&Job]) -> Markup {
+    html! {
+        tr {
+            td .end .error .fit data-label="elements" { strong { (number(elements.len() as u64)) } }
+            td .main {
+                code { (error) }
+                div .chips { @for element in elements.iter().take(INDEXES_MAX) {
+                    a .tag href=(job_url(frame, element.id)) {
+                        @if let Some(index) = element.element_index() { (index) }
+                        @else { (short(element.id)) }
+                    }
+                } }
+            }
+        }
+    }
+}
+
+fn details(frame: &Frame, job: &Job, size: u64) -> Markup {
+    html! {
+        section #details .card {
+            div .title {
+                h2 { "Details" }
+                a .actions href=(frame.link(&format!("log?job={}", job.id))) { "Events" }
+            }
+            div .snippet {
+                code { (job.id) }
+                button .script .small type="button" data-copy="code" { "Copy" }
+            }
+            dl .facts {
+                dt { "Array" } dd { (count(size, "element", "elements")) }
+                dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
+                @if let Some(batch) = job.options().batch { dt { "Batch" } dd { (to_batch(frame, batch)) } }
+                @if let Some(key) = &job.options().unique { dt { "Unique key" } dd { (key) } }
+                dt { "Submitted" } dd { (frame.when(job.created_ms)) }
+                @if let Some(ending) = &job.ending {
+                    dt { "Finished" } dd { (frame.when(ending.finished_ms)) }
+                }
+            }
+        }
+    }
+}
