@@ -7,6 +7,7 @@ Snakemake finds a plugin by the name of its top-level package.
 
 import math
 import os
+import re
 import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -31,6 +32,8 @@ NAME_CHARS_MAX = 160
 # Checks are cheap, so they are more frequent than Snakemake's default, unless there are many jobs.
 POLL_S_MIN = 0.5
 POLL_PAUSE_FACTOR = 10
+# Snakemake would not know of a job that raftq runs again.
+RETRY_ADVICE = re.compile(r"; [^;]*`raftq dead retry [^`]*`")
 
 common_settings = CommonSettings(
     non_local_exec=True,
@@ -62,6 +65,13 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
             raise WorkflowError(f"raftq: {error}") from error
         self._run_id = new_job_id().hex()
         self._env = _here.variables(self.envvars(), "--envvars NAME")
+        self._has_explained_user = False
+        # The base class can make it relative to `workdir:`, which is not where a job starts.
+        self.snakefile = self.workflow.main_snakefile
+
+    def additional_general_args(self) -> str:
+        """`--directory` overrides `workdir:`, but Snakemake does not pass that on to the job."""
+        return "--directory ." if self.workflow.overwrite_workdir else ""
 
     def run_job(self, job: Any) -> None:
         job_id, name = new_job_id(), job.name[:NAME_CHARS_MAX]
@@ -73,7 +83,8 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
                 **self._placement(job),
                 "job_id": job_id,
                 "command": ["/bin/sh", "-c", self.format_job_exec(job)],
-                "chdir": os.getcwd(),
+                # The job reads the Snakefile again, and applies its `workdir:` itself.
+                "chdir": str(self.workflow.workdir_init),
                 "env": self._env,
                 "stdout": log_template,
                 "stderr": log_template,
@@ -88,7 +99,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
     def _placement(self, job: Any) -> Map:
         """Translates the job's threads and resources."""
         resources, need = job.resources, {}
-        if mem_mib := _amount(resources, "mem_mib") or _amount(resources, "mem_mb") * 1e6 / 2**20:
+        if mem_mib := self._memory_mib(job):
             need["mem"] = max(math.ceil(mem_mib), MEMORY_MIB_MIN) << 20
         if gpus := max(_amount(resources, name) for name in GPU_RESOURCES):
             need["gpu"] = math.ceil(gpus)
@@ -103,6 +114,20 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
             options["timeout_ms"] = math.ceil(minutes * 60_000)
         return options
 
+    def _memory_mib(self, job: Any) -> float:
+        resources = job.resources
+        mib, mb = _amount(resources, "mem_mib"), _amount(resources, "mem_mb")
+        # Before Snakemake 9.16.3, `mem` replaces `mem_mb` but leaves `mem_mib` as it was. If `mem`
+        # is only a default, that may be the rule's own amount.
+        defaults = getattr(self.workflow.resource_settings.default_resources, "parsed", ())
+        if mb and resources.get("mem") and "mem" not in defaults:
+            mib = 0
+        elif mib and not resources.get("mem"):
+            mb = 0
+        # Slurm's plugin also prefers this to the `mem_mb` that every job has by default.
+        mb = max(mb, _amount(resources, "mem_mb_per_cpu") * max(int(job.threads), 1))
+        return max(mib, mb * 1e6 / 2**20)
+
     async def check_active_jobs(self, active_jobs: list[Any]) -> AsyncIterator[Any]:
         began = time.monotonic()
         jobs = {parse_job_id(info.external_jobid): info for info in active_jobs}
@@ -116,14 +141,45 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
             if state in ("PENDING", "RUNNING"):
                 yield info
             elif state == "COMPLETED":
+                # Snakemake is about to set the outputs' times, and would end with a traceback.
+                if any(map(_is_read_only, info.job.output)) and (advice := self._user_advice(info)):
+                    self.logger.warning(advice)
                 self.report_job_success(info)
             else:
+                error = RETRY_ADVICE.sub("; raise the rule's mem or mem_mb", error)
                 message = f"raftq job {info.external_jobid} ended as {state}: {error}. "
+                if state == "FAILED":
+                    message += self._user_advice(info, error)
                 self.report_job_error(info, msg=message, aux_logs=[info.aux["log"]])
+
+    def _user_advice(self, info: Any, error: str = "") -> str:
+        """Returns the remedy for the first job that ran as another user, and otherwise ""."""
+        if self._has_explained_user:
+            return ""
+        try:
+            # The job's user creates the log. File systems can map owners, so compare two files.
+            if (owner := os.stat(info.aux["log"]).st_uid) == os.stat(self.tmpdir).st_uid:
+                return ""
+            finding = f"ran as another user (uid {owner})"
+        except OSError:
+            if "Permission denied" not in error:
+                return ""
+            finding = "cannot use your files, so it probably ran as another user"
+        self._has_explained_user = True
+        tag = f"uid{os.geteuid()}"
+        return (
+            f"raftq job {info.external_jobid} {finding}, but Snakemake needs jobs that run as you. "
+            f"Start `raftq worker --commands --dedicated --tag {tag}` from your account, and give "
+            f"Snakemake `--default-resources raftq_tags={tag}`. "
+        )
 
     def cancel_jobs(self, active_jobs: list[Any]) -> None:
         """`active_jobs` lacks the jobs that are being checked or submitted at this moment."""
         self._commands.abandon()
+
+
+def _is_read_only(path: str) -> bool:
+    return os.path.exists(path) and not os.access(path, os.W_OK)
 
 
 def _amount(resources: Any, name: str) -> float:
