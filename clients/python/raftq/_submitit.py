@@ -13,9 +13,11 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from submitit import helpers
 from submitit.core import core, job_environment, utils
 
 from . import _here
@@ -30,8 +32,15 @@ NAME_CHARS_MAX = 160
 APPEND_LOGS = 'out=$1 err=$2; shift 2; exec "$@" >>"$out" 2>>"$err"'
 # Tells a job when to save its checkpoint, in seconds from its start.
 CHECKPOINT_AFTER = "SUBMITIT_RAFTQ_CHECKPOINT_AFTER_S"
+# The host's uptime when the attempt started. Python itself can take long to start.
+STARTED_AT = "SUBMITIT_RAFTQ_STARTED_AT_S"
+NOTE_START = f"read -r {STARTED_AT} _ </proc/uptime; export {STARTED_AT}"
+# Tells a job how long it may clean up after its checkpoint, in seconds.
+CLEANUP = "SUBMITIT_RAFTQ_CLEANUP_S"
+# A large process needs time to exit, and raftq ignores its exit code after the time limit.
+EXIT_S = 5
+CUDA = "CUDA_VISIBLE_DEVICES"
 
-# A job imports this module before its function, whose own imports may be slow.
 _IMPORTED_AT = time.monotonic()
 
 
@@ -137,7 +146,7 @@ class RaftqExecutor(core.Executor):  # type: ignore[misc]
             "slots": given.get("cpus_per_task", 1),
             "need": {**{name: it for name, it in need.items() if it}, **given.get("need", {})},
             "chdir": os.getcwd(),
-            "env": {**env, "SUBMITIT_EXECUTOR": self.name()},
+            "env": {**env, "SUBMITIT_EXECUTOR": self.name(), CLEANUP: str(checkpoint_s)},
             "kill_after": checkpoint_s,
             "meta": {"task": given.get("name", "submitit")[:NAME_CHARS_MAX]},
         }
@@ -156,7 +165,8 @@ class RaftqExecutor(core.Executor):  # type: ignore[misc]
         # submitit counts a checkpoint as a timeout only near this limit.
         submission.set_timeout(self.parameters.get("timeout_min") or math.inf, self.max_num_timeout)
         submission.dump(paths.submitted_pickle)
-        logs = ["/bin/sh", "-c", APPEND_LOGS, "submitit", paths.stdout, paths.stderr]
+        stderr = paths.stdout if self.parameters.get("stderr_to_stdout") else paths.stderr
+        logs = ["/bin/sh", "-c", f"{NOTE_START}; {APPEND_LOGS}", "submitit", paths.stdout, stderr]
         program = [sys.executable, "-u", "-m", "submitit.core._submit", self.folder]
         return {**options, "job_id": job_id, "command": [*map(str, logs + program)]}
 
@@ -176,18 +186,97 @@ class RaftqJobEnvironment(job_environment.JobEnvironment):  # type: ignore[misc]
     def _handle_signals(self, paths: Any, submission: Any) -> None:
         """submitit ignores SIGTERM, but raftq stops a command with it."""
         super()._handle_signals(paths, submission)
+        handler = self._handler = _SignalHandler(self, paths, submission)
+        signal.signal(self._usr_sig(), handler.checkpoint_and_try_requeue)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         if not hasattr(submission.function, "checkpoint"):
             return
-        handler = job_environment.SignalHandler(self, paths, submission)
         signal.signal(signal.SIGTERM, handler.checkpoint_and_exit)
         # The job's descendants get the signal too, and must not overwrite its checkpoint.
         os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
         if after_s := os.environ.get(CHECKPOINT_AFTER):
-            delay_s = _IMPORTED_AT + float(after_s) - time.monotonic()
-            timer = threading.Timer(delay_s, os.kill, (os.getpid(), self._usr_sig()))
-            timer.daemon = True
-            timer.start()
+            delay_s = float(after_s) - _attempt_age_s()
+            if delay_s < 0:  # After such a slow start, a checkpoint now would save no progress.
+                delay_s = min(float(after_s), handler.remaining_s() / 2)
+            _call_later(delay_s, os.kill, os.getpid(), self._usr_sig())
 
     def _requeue(self, countdown: int) -> None:
-        sys.exit(EXIT_TRY_LATER)
+        self._handler.requeue()
+
+
+class _SignalHandler(job_environment.SignalHandler):  # type: ignore[misc]
+    """Ends the attempt after a checkpoint, whatever the function does with `SystemExit`.
+
+    Slurm requeues a job on request, and then kills it. raftq requeues it by its exit code.
+    """
+
+    def __init__(self, env: Any, paths: Any, submission: Any) -> None:
+        super().__init__(env, paths, submission)
+        self._deadline = time.monotonic() - _attempt_age_s() + float(submission._timeout_min) * 60
+        self._exit_code: int | None = None
+        submission.result = functools.partial(self._run, submission.result)
+
+    def _run(self, function: Callable[[], object]) -> object:
+        try:
+            return function()
+        except Exception:
+            if self._exit_code is not None:
+                self._logger.exception("Ignoring an exception after the checkpoint.")
+            raise
+        finally:
+            # The outcome of an interrupted function must not become the job's result.
+            if self._exit_code is not None:
+                sys.exit(self._exit_code)
+
+    def remaining_s(self) -> float:
+        return self._deadline - time.monotonic()
+
+    def requeue(self) -> None:
+        self._exit_code = EXIT_TRY_LATER
+        # Cleanup runs, but threads, pools or an `except:` can keep the process alive.
+        remaining_s = self.remaining_s()
+        wait_s = max(remaining_s - EXIT_S, remaining_s / 2)
+        cleanup_s = float(os.environ.get(CLEANUP, DEFAULT_CHECKPOINT_S))
+        _call_later(min(wait_s, cleanup_s), os._exit, EXIT_TRY_LATER)
+
+    def _exit(self) -> None:
+        self._logger.info("Exiting after the checkpoint.")
+        self._exit_code = self._exit_code or -1  # As submitit does.
+        sys.exit(self._exit_code)
+
+
+def _attempt_age_s() -> float:
+    if started_at := os.environ.get(STARTED_AT):
+        return float(Path("/proc/uptime").read_text().split()[0]) - float(started_at)
+    # An earlier version has submitted the job, or the worker hides that file.
+    return time.monotonic() - _IMPORTED_AT
+
+
+def _call_later(delay_s: float, function: Callable[..., object], *arguments: object) -> None:
+    timer = threading.Timer(delay_s, function, arguments)
+    timer.daemon = True
+    timer.start()
+
+
+def _keep_devices(export: Callable[..., object]) -> Callable[..., object]:
+    """Makes `export` choose the first of the job's GPUs, instead of the host's GPU 0.
+
+    On Slurm these are the same, because a cgroup hides the other devices.
+    """
+
+    @functools.wraps(export)
+    def export_within_grant(*arguments: object, **options: object) -> object:
+        visible = os.environ.get(CUDA)
+        exported = export(*arguments, **options)
+        if visible is not None and os.environ[CUDA] != visible:
+            os.environ[CUDA] = visible.split(",")[0]
+        return exported
+
+    return export_within_grant
+
+
+# Each process of a job imports this module when it first creates a `JobEnvironment`, as the
+# helper's constructor does.
+if RaftqJobEnvironment().activated():
+    _torch = helpers.TorchDistributedEnvironment
+    _torch.export = _keep_devices(_torch.export)

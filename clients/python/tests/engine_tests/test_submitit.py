@@ -112,9 +112,111 @@ class Submitit(unittest.TestCase):
         self.assertEqual(result, "resumed")
         self.assertIn("Job has timed out", log)
 
+    def test_checkpoint_requeues_whatever_keeps_the_process_alive(self):
+        program = """
+        import atexit, signal, threading
+        from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+
+        def warn():
+            os.kill(os.getpid(), signal.SIGUSR2)
+            time.sleep(600)
+
+        def thread():
+            threading.Thread(target=time.sleep, args=[600]).start()
+            warn()
+
+        def pool(kind):
+            with kind(1) as executor:
+                future = executor.submit(time.sleep, 600)
+                while not future.running():
+                    time.sleep(0.02)
+                warn()
+
+        def swallow(then):
+            try:
+                warn()
+            except:
+                return then()
+
+        def cleans_up():
+            atexit.register(print, "at exit")
+            try:
+                warn()
+            finally:
+                print("finally")
+
+        class Stubborn(Resumes):
+            def __call__(self, function, *arguments):
+                self.runs += 1
+                return "resumed" if self.runs == 2 else function(*arguments)
+
+        executor.update_parameters(raftq_checkpoint_s=2)
+        cases = [[cleans_up], [thread], [pool, ThreadPoolExecutor], [pool, ProcessPoolExecutor]]
+        for then in (lambda: time.sleep(600), lambda: "partial", lambda: 1 / 0, sys.exit):
+            cases.append([swallow, then])
+        jobs = [executor.submit(Stubborn(), *case) for case in cases]
+        report([job.result() for job in jobs], jobs[0].stdout())
+        """
+        results, log = self.report(self.start(program))
+        self.assertEqual(results, ["resumed"] * 8)
+        self.assertIn("finally\nat exit\n", log)
+
+    def test_slow_start_and_a_thread_leave_time_for_the_requeue(self):
+        program = """
+        import threading
+
+        class Threaded(Resumes):
+            def __call__(self):
+                if not self.runs:
+                    threading.Thread(target=time.sleep, args=[600]).start()
+                return super().__call__()
+
+        # The first start takes longer than the warning.
+        Path("python").write_text(f'#!/bin/sh\\nmkdir slow && sleep 5\\nexec {sys.executable} "$@"')
+        Path("python").chmod(0o755)
+        sys.executable = os.path.abspath("python")
+        executor._executor.update_parameters(timeout_min=0.2, checkpoint_s=4)
+        report(executor.submit(Threaded()).result())
+        """
+        self.assertEqual(self.report(self.start(program)), ["resumed"])
+
+    def test_torch_helper_stays_on_the_granted_devices(self):
+        program = """
+        def export(*arguments):
+            granted = os.environ["CUDA_VISIBLE_DEVICES"]
+            submitit.helpers.TorchDistributedEnvironment().export(*arguments)
+            return granted, os.environ["CUDA_VISIBLE_DEVICES"], os.environ["LOCAL_RANK"]
+
+        jobs = []
+        for gpus, *arguments in [[0], [2], [2, False], [1]]:
+            executor.update_parameters(gpus_per_node=gpus)
+            jobs.append(executor.submit(export, *arguments))
+        report(*(job.result() for job in jobs))
+        """
+        *results, (granted, kept, _) = self.report(self.start(program))
+        self.assertEqual(results, [["", "", "0"], ["3,5", "3", "0"], ["3,5", "3,5", "0"]])
+        self.assertEqual(kept, granted)
+
+    def test_stderr_can_go_to_stdout(self):
+        program = """
+        executor.update_parameters(stderr_to_stdout=True)
+        job = executor.submit(lambda: print("noted", file=sys.stderr))
+        report(job.result(), job.stdout(), job.stderr())
+        """
+        _, stdout, stderr = self.report(self.start(program))
+        self.assertIn("\nnoted\n", stdout)
+        self.assertIsNone(stderr)
+
     def test_function_resumes_from_a_checkpoint_after_its_node_stops(self):
         program = """
-        job = executor.submit(Resumes())
+        class Swallows(Resumes):
+            def __call__(self):
+                try:
+                    return super().__call__()
+                except:
+                    return "partial"
+
+        job = executor.submit(Swallows())
         report(job.result(), job.stdout())
         """
         process = self.start(program)
