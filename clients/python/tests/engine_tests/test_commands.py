@@ -103,6 +103,14 @@ class Recipes(unittest.TestCase):
         self.assertEqual(self.shell(line), "a default\nb default\n")
         self.assertIn("Error 3", self.shell(f"! {line} bad 2>&1"))
 
+    def test_make_recipe_can_call_its_shell(self):
+        recipe = """$(SHELL) ./script 'a  "b' \\\n\t$$RAFTQ_QUEUE && [[ -n $$BASH ]]"""
+        (self.lab.work / "Makefile").write_text(f"SHELL = /bin/bash\nall:\n\t@{recipe}\n")
+        (self.lab.work / "script").write_text('echo "$1" "$2"')
+        (line,) = re.findall("(?m)^make .*", self.GUIDE)
+        self.assertEqual(self.shell(line), 'a  "b default\n')
+        self.assertEqual(len(self.lab.client.list()), 1)
+
     def test_make_runs_chosen_rules_as_jobs(self):
         (rules,) = re.findall("(?s)```make\n(.*?)```", self.GUIDE)
         (self.lab.work / "Makefile").write_text(f"{rules}a.csv:\n\ttouch $@\n")
