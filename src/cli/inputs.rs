@@ -58,14 +58,11 @@ impl InputsArgs {
         self.id.as_ref().is_none_or(|named| named.whole().is_ok_and(|ids| ids == [own]))
     }
 
-    /// Returns whether `session`, which has a job token, may read the inputs of this job.
-    pub(super) fn is_allowed_by_job_token(&self, session: &Session) -> bool {
-        let is_readable = |named: &Named| {
-            let Ok(&[id]) = named.whole() else { return false };
-            let read = Request::ReadInputs(ReadInputs::counting_purged(id));
-            matches!(session.read_if_supported(read, None), Ok(Some(_)))
-        };
-        self.is_for_own_job() || self.id.as_ref().is_some_and(is_readable)
+    /// Returns whether `session` is denied the inputs of the job that the id names.
+    pub(super) fn is_denied_to(&self, session: &Session) -> bool {
+        let Some(Ok(&[id])) = self.id.as_ref().map(Named::whole) else { return false };
+        let read = Request::ReadInputs(ReadInputs::counting_purged(id));
+        session.read_if_supported(read, None).is_err_and(|failure| failure.exit == Exit::Denied)
     }
 }
 

@@ -374,7 +374,7 @@ fn open_in_job(cli: &CommandLine) -> Option<Session> {
         | MainCommand::RetryAfter(_)
         | MainCommand::Step(_)
         | MainCommand::Cursor(_) => (&[][..], false),
-        MainCommand::Inputs(_) => (&[][..], false),
+        MainCommand::Inputs(args) => (&[][..], !args.is_for_own_job()),
         MainCommand::Result(options) => (std::slice::from_ref(&options.args.id), false),
         MainCommand::Status(args) => (&args.ids[..], false),
         MainCommand::Wait(args) => (&args.ids[..], false),
@@ -385,10 +385,14 @@ fn open_in_job(cli: &CommandLine) -> Option<Session> {
     };
     let ids = named.iter().map(Named::whole).collect::<Result<Vec<_>, _>>().ok()?.concat();
     let session = Session::of_job(&ids, waiting_job(cli), cli.global.timeout, cli.global.json)?;
-    if let MainCommand::Inputs(args) = &cli.verb {
-        return args.is_allowed_by_job_token(&session).then_some(session);
-    }
-    let has_other = shows_details && open(cli).is_ok_and(|other| !other.is_denied(&ids));
+    let is_allowed = |other: Session| {
+        if let MainCommand::Inputs(args) = &cli.verb {
+            !args.is_denied_to(&other)
+        } else {
+            !other.is_denied(&ids)
+        }
+    };
+    let has_other = shows_details && open(cli).is_ok_and(is_allowed);
     (!has_other).then_some(session)
 }
 

@@ -182,7 +182,9 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
         None => pass,
         Some(attempt) => {
             match check_job_route(&ctx, attempt, &head.method, head.uri.path()).await {
-                Ok(()) => Arc::new(Pass::full("")),
+                // The route itself checks each element of an array.
+                Ok(id) if id != attempt.job && head.uri.path().ends_with("/inputs") => pass,
+                Ok(_) => Arc::new(Pass::full("")),
                 Err(refusal) => return reject_caller(&refusal, is_api),
             }
         }
@@ -212,18 +214,15 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
 }
 
 /// Checks that a job token allows the requested route. Each allowed route accesses only the job in
-/// its path.
+/// its path, which is returned, or that job's inputs.
 async fn check_job_route(
     ctx: &Ctx,
     attempt: AttemptId,
     method: &Method,
     path: &str,
-) -> Result<(), Refusal> {
+) -> Result<JobId, Refusal> {
     let id = job_of_route(attempt.job, method, path).ok_or_else(login::beyond_job_token)?;
-    match id != attempt.job && path.ends_with("/inputs") {
-        true => login::check_readable_array(ctx, attempt, id).await,
-        false => login::check_readable(ctx, attempt, vec![id]).await,
-    }
+    login::check_readable(ctx, attempt, vec![id]).await.map(|()| id)
 }
 
 /// Returns the job that a route accesses, if the command of job `own` may use that route.

@@ -150,20 +150,6 @@ pub(crate) async fn check_readable(
     if are_inputs.await? { Ok(()) } else { Err(beyond_job_token()) }
 }
 
-/// Checks that a job token may read the inputs of another job, which must be an array that the
-/// token may read. The errors are those of [`check_readable`].
-pub(crate) async fn check_readable_array(
-    ctx: &Ctx,
-    attempt: AttemptId,
-    id: JobId,
-) -> Result<(), Refusal> {
-    check_readable(ctx, attempt, vec![id]).await?;
-    let is_array = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
-        machine.job(id).is_some_and(|job| job.is_array())
-    });
-    if is_array.await? { Ok(()) } else { Err(beyond_job_token()) }
-}
-
 /// Returns the error for a request that a job token does not allow.
 pub(crate) fn beyond_job_token() -> Refusal {
     let text = "a job token allows a command only to report progress, save checkpoints, read its \

@@ -22,7 +22,7 @@ use crate::net::session::forward;
 use crate::net::shared::Ctx;
 use crate::net::stalls::Arrivals;
 use crate::types::JobId;
-use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::message::{Code, Refusal, Reply, Request};
 use crate::wire::output::{ReadOutput, Source};
 use crate::wire::reads::Consistency;
 
@@ -77,11 +77,7 @@ pub(super) async fn respond(
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };
             return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
         }
-        Request::ReadInputs(read) => {
-            login::check_readable_array(ctx, attempt, read.id).await?;
-            let read = ReadInputs { fence: None, ..*read };
-            return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
-        }
+        Request::ReadInputs(read) => return read_elements(ctx, attempt, *read).await,
         Request::ReadCheckpoints { id, name, .. } if *id == attempt.job => {
             let fence = Some(attempt.fence);
             let read = Request::ReadCheckpoints { id: *id, fence, name: name.clone() };
@@ -105,6 +101,33 @@ pub(super) async fn respond(
     let mut reply = replica_queries::reply(ctx, request, wait).await?;
     redact(&mut reply, attempt.job);
     Ok(reply)
+}
+
+/// Reads the inputs of another job, which must be an array that the attempt waits for.
+pub(crate) async fn read_elements(
+    ctx: &Arc<Ctx>,
+    attempt: AttemptId,
+    read: ReadInputs,
+) -> Result<Reply, Refusal> {
+    login::check_readable(ctx, attempt, vec![read.id]).await?;
+    let is_array = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
+        machine.job(read.id).is_some_and(|job| job.is_array())
+    });
+    if !is_array.await? {
+        return Err(login::beyond_job_token());
+    }
+    let read = Request::ReadInputs(ReadInputs { fence: None, ..read });
+    let reply = replica_queries::reply(ctx, read, Duration::ZERO).await?;
+    let Reply::Inputs(page) = &reply else { return Ok(reply) };
+    let elements = page.inputs.iter().map(|element| element.id).collect();
+    match login::check_readable(ctx, attempt, elements).await {
+        Err(refusal) if refusal.code == Code::PermissionDenied => {
+            let text = "a job token reads only the elements in the queue of their array or of its \
+                        own job: run `raftq inputs ID` with a token for all queues";
+            Err(Refusal::new(Code::PermissionDenied, text))
+        }
+        checked => checked.map(|()| reply),
+    }
 }
 
 async fn output(ctx: &Arc<Ctx>, attempt: AttemptId, read: ReadOutput) -> Result<Reply, Refusal> {

@@ -6,7 +6,7 @@ mod cost;
 pub mod direct_responses;
 pub(super) mod forward;
 pub mod in_flight;
-mod job;
+pub(crate) mod job;
 mod membership_updates;
 mod worker_requests;
 

@@ -37,14 +37,16 @@ impl Machine {
         Ok(page)
     }
 
-    /// Returns whether `job` is an input of `reader`, or an element of such an input.
+    /// Returns whether `job` is an input of `reader`, or an element of such an input. An element in
+    /// a third queue is not, because the token that submitted `reader` may not allow that queue.
     pub(crate) fn is_read_by(&self, job: &Job, reader: &Job) -> bool {
         // The sequence numbers rule out a job that only reuses the id of a purged one.
         let is_input = |job: &Job| match job.sequence < reader.sequence {
             true => reader.options().after.contains(job.id),
             false => job.options().batch == Some(reader.id),
         };
-        is_input(job) || self.array_of(job).is_some_and(is_input)
+        let is_visible = |array: &&Job| job.queue == array.queue || job.queue == reader.queue;
+        is_input(job) || self.array_of(job).filter(is_visible).is_some_and(is_input)
     }
 
     /// Returns how many of a job's inputs are no longer stored.

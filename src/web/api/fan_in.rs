@@ -8,6 +8,8 @@ use crate::format::json::{InputShape, MembersShape};
 use crate::format::number::Number;
 use crate::format::values;
 use crate::jobs::dependencies::inputs::ReadInputs;
+use crate::net::auth::job_token::AttemptId;
+use crate::net::session::job::read_elements;
 use crate::types::{Fence, JobId, QueueName};
 use crate::web::api::jobs::{self, AcceptedShape, JobBody};
 use crate::web::api::responses::{Created, Json};
@@ -115,9 +117,11 @@ pub(super) async fn inputs(mut call: Call) -> Result<Json<InputsShape>, Refusal>
         partial: call.query.get("partial")?.unwrap_or(false),
     };
     call.query.end()?;
-    let Reply::Inputs(page) = call.ask(Request::ReadInputs(request)).await? else {
-        return Err(misplaced());
+    let reply = match AttemptId::of(&call.pass) {
+        Some(attempt) => read_elements(&call.ctx, attempt, request).await?,
+        None => call.ask(Request::ReadInputs(request)).await?,
     };
+    let Reply::Inputs(page) = reply else { return Err(misplaced()) };
     let shape = InputsShape {
         inputs: page.inputs.iter().map(InputShape::from).collect(),
         next: page.next.map(Number),

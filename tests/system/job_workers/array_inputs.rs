@@ -65,6 +65,26 @@ fn job_token_reads_no_other_array_and_no_inputs_of_a_prerequisite() {
 }
 
 #[test]
+fn job_token_reads_no_element_in_a_third_queue() {
+    let cluster = cluster("array queues", 1);
+    let token = worker_token(&cluster, "w");
+    let env = [("RAFTQ_TOKEN", token.as_str())];
+    let _worker = Process::start(&cluster, "w.log", &["worker", "--commands"], &env);
+    let flags = ["submit", "--each-line", "-", "--queue", "{line}", "--", "echo", "secret"];
+    let array = String::from_utf8(cluster.raftq_in(&flags, b"default\nhidden\n").stdout).unwrap();
+    let array = array.trim();
+    let hidden = cluster.json(&["list", "--batch", array, "--queue", "hidden"]);
+    let hidden = hidden["id"].as_str().unwrap();
+    // With its node's address, the command has this user's rights.
+    let script = format!(
+        "raftq inputs {array}; {ONLY_JOB_TOKEN}; set +e; \
+         for read in inputs 'inputs {array}' 'logs {hidden}'; do raftq $read; echo $?; done"
+    );
+    let merge = submit(&cluster, &["--after", array], &script);
+    assert_eq!(result(&cluster, &merge), "secret\nsecret\n7\n7\n7\n");
+}
+
+#[test]
 fn worker_token_reads_the_elements_for_a_payload_job() {
     let cluster = Cluster::start("array exec", 1, &[]);
     let token = add_token(&cluster, "w", &["--role", "worker", "--queue", "merge"]);
