@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 
+use crate::cli::arrays::counts;
 use crate::cli::dead::report_stale_results;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -15,8 +16,8 @@ use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{
     WorkflowChangedShape, WorkflowShape, format_counts, format_stale,
 };
+use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
-use crate::jobs::options::Options;
 use crate::tasks::block_on;
 use crate::types::JobId;
 
@@ -89,26 +90,29 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
 /// Names cancelled jobs on stderr, because a workflow can reach further than its user expects. An
 /// array stands for its elements.
 fn name_cancelled(ids: &[JobId], session: &Session) {
-    let mut arrays = BTreeSet::new();
-    let mut is_readable = true;
-    for part in ids.chunks(ASKED_AT_ONCE_MAX) {
-        let jobs = is_readable.then(|| session.get_all(part).ok()).flatten();
+    let (mut rest, mut elements, mut is_readable) = (ids.iter().copied(), BTreeSet::new(), true);
+    loop {
+        let part = rest.by_ref().filter(|id| !elements.contains(id));
+        let part: Vec<JobId> = part.take(ASKED_AT_ONCE_MAX).collect();
+        if part.is_empty() {
+            return;
+        }
+        let jobs = is_readable.then(|| session.get_all(&part).ok()).flatten();
         is_readable = jobs.is_some();
         let mut jobs = jobs.into_iter().flatten();
         for id in part {
-            let Some(Ok(job)) = jobs.next() else {
-                narrate(&format!("raftq: cancelled job {id}"));
-                continue;
+            let what = match jobs.next() {
+                _ if elements.contains(&id) => continue,
+                Some(Ok(job)) => match counts(&job) {
+                    Some((_, size)) => {
+                        elements.extend((0..size).map(|position| element_id(id, position)));
+                        format!("array {id} in queue {}, with its unfinished elements", job.queue)
+                    }
+                    None => format!("job {id} in queue {}", job.queue),
+                },
+                Some(Err(_)) | None => format!("job {id}"),
             };
-            let (options, queue) = (job.options.as_deref().unwrap_or(Options::NONE), &job.queue);
-            if options.array_size().is_some() {
-                arrays.insert(*id);
-                narrate(&format!(
-                    "raftq: cancelled array {id} in queue {queue}, with its unfinished elements"
-                ));
-            } else if !options.batch.is_some_and(|batch| arrays.contains(&batch)) {
-                narrate(&format!("raftq: cancelled job {id} in queue {queue}"));
-            }
+            narrate(&format!("raftq: cancelled {what}"));
         }
     }
 }

@@ -1,18 +1,13 @@
 //! Names the command to use where an array's id does not stand for its elements.
 
-use std::collections::BTreeSet;
-
 use crate::cli::arrays::counts;
 use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
-use crate::jobs::dependencies::array::element_id;
+use crate::jobs::dependencies::workflow::{CONSEQUENCES_MAX, Workflow};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::count;
 use crate::types::JobId;
-
-/// Maximum number of other jobs that a suggested command names.
-const NAMED_MAX: usize = 16;
 
 /// Returns the arrays among the first of `ids`. This only serves advice, so errors are ignored.
 pub(in crate::cli) fn arrays_among(ids: &[JobId], session: &Session) -> Vec<JobView> {
@@ -48,57 +43,42 @@ pub(in crate::cli) fn suggest_for_elements(
 }
 
 /// Suggests a command that retries an array, and the jobs that failed because of it.
-pub(super) fn suggest_retry(array: &JobView, size: u64, session: &Session) {
+pub(super) fn suggest_retry(array: &JobView, session: &Session) {
     let (id, program) = (array.id, session.program());
-    let Some(others) = OtherJobs::of(id, size, session) else {
+    let Some(workflow) = with_consequences(id, session) else {
         let flag = if array.status == Status::Cancelled { " --cancelled" } else { "" };
         return narrate(&format!("  To retry them: {program} dead retry{flag} {id}"));
     };
-    narrate(&format!("  To retry them: {program} {}", others.retry_command(&[id])));
-    narrate(&format!("  That includes {}.", others.describe()));
+    narrate(&format!("  To retry them: {program} {}", retry_command(&workflow, &[id])));
+    narrate(&format!("  That includes {}.", describe_consequences(&workflow)));
 }
 
 /// Names what a retry of an array has left failed.
-pub(in crate::cli) fn report_unretried(array: JobId, size: u64, session: &Session) {
-    if let Some(others) = OtherJobs::of(array, size, session) {
-        let (program, command) = (session.program(), others.retry_command(&[]));
-        narrate(&format!("raftq: array {array}: the retry leaves out {}", others.describe()));
-        narrate(&format!("  To retry that too: {program} {command}"));
+pub(in crate::cli) fn report_unretried(array: JobId, session: &Session) {
+    if let Some(workflow) = with_consequences(array, session) {
+        let (program, jobs) = (session.program(), describe_consequences(&workflow));
+        narrate(&format!("raftq: array {array}: the retry leaves out {jobs}"));
+        narrate(&format!("  To add that: {program} {}", retry_command(&workflow, &[])));
     }
 }
 
-/// The failed and cancelled jobs of an array's workflow, apart from the array and its elements.
-struct OtherJobs {
-    array: JobId,
-    ids: Vec<JobId>,
-    /// The workflow is too large for `workflow retry`, and may have more such jobs.
-    is_partial: bool,
+/// Returns an array's workflow, if it is readable and other jobs failed because of the array.
+fn with_consequences(array: JobId, session: &Session) -> Option<Workflow> {
+    session.client().workflow(array).ok().filter(|workflow| !workflow.consequences.is_empty())
 }
 
-impl OtherJobs {
-    /// Returns `None` if there are none, or if the workflow cannot be read.
-    fn of(array: JobId, size: u64, session: &Session) -> Option<Self> {
-        let workflow = session.client().workflow(array).ok()?;
-        let own: BTreeSet<JobId> = (0..size).map(|position| element_id(array, position)).collect();
-        let mut ids = workflow.retryable;
-        ids.retain(|id| *id != array && !own.contains(id));
-        if workflow.too_large {
-            ids.truncate(NAMED_MAX);
-        }
-        (!ids.is_empty()).then_some(Self { array, ids, is_partial: workflow.too_large })
-    }
+fn describe_consequences(workflow: &Workflow) -> String {
+    let jobs = workflow.consequences.len();
+    let more = if jobs == CONSEQUENCES_MAX { " (`dead list` may show more)" } else { "" };
+    format!("{} that did not run because of the array{more}", count(jobs as u64, "job", "jobs"))
+}
 
-    fn describe(&self) -> String {
-        let jobs = count(self.ids.len() as u64, "other job", "other jobs");
-        let more = if self.is_partial { " (`dead list` may show more)" } else { "" };
-        format!("{jobs} of its workflow that did not complete{more}")
+/// A workflow's retry would also restart jobs that only share a prerequisite with the array.
+fn retry_command(workflow: &Workflow, with: &[JobId]) -> String {
+    if !workflow.has_unrelated && !workflow.too_large {
+        return format!("workflow retry {}", workflow.id);
     }
-
-    fn retry_command(&self, with: &[JobId]) -> String {
-        if !self.is_partial {
-            return format!("workflow retry {}", self.array);
-        }
-        let ids: Vec<String> = with.iter().chain(&self.ids).map(JobId::to_string).collect();
-        format!("dead retry --cancelled {}", ids.join(" "))
-    }
+    let ids: Vec<String> =
+        with.iter().chain(&workflow.consequences).map(JobId::to_string).collect();
+    format!("dead retry --cancelled {}", ids.join(" "))
 }

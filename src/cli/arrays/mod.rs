@@ -101,6 +101,9 @@ pub(super) fn summarize(job: &JobView, session: &Session) {
         return;
     }
     let failed = failed_elements(id, session);
+    if failed.is_empty() {
+        return;
+    }
     let mut by_error: BTreeMap<&str, Vec<&JobView>> = BTreeMap::new();
     for element in &failed {
         let error = element.error.as_deref().and_then(|it| it.lines().next());
@@ -121,7 +124,7 @@ pub(super) fn summarize(job: &JobView, session: &Session) {
         narrate(&format!("  and {} more", members.failed - listed));
     }
     narrate(&format!("  To list them:  {program} list --batch {id} --status failed"));
-    advice::suggest_retry(job, size, session);
+    advice::suggest_retry(job, session);
 }
 
 /// Follows the description of an array with its progress, and says where its elements are.

@@ -213,11 +213,11 @@ impl Operation<'_> {
 
     /// Says what the operation on an array has done to its elements and dependents.
     fn report_elements(self, array: &JobView, elements: &Elements, session: &Session) {
-        let Some((members, size)) = counts(array) else { return };
+        let Some((members, _)) = counts(array) else { return };
         if self != Self::Purge {
             let count = counted_jobs(elements.of(array.id).len() as u64);
             narrate(&format!("raftq: array {}: retried {count}", array.id));
-            advice::report_unretried(array.id, size, session);
+            advice::report_unretried(array.id, session);
         } else if members.failed > 0 {
             advice::suggest_for_elements(array, Status::Failed, "dead purge", session);
         } else if members.cancelled > 0 {

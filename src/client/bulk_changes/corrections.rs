@@ -14,6 +14,9 @@ use crate::jobs::reason::count;
 use crate::types::JobId;
 use crate::wire::message::{BATCH_JOBS_MAX, Code, Reply, Request};
 
+/// How a refusal starts if the job's status does not allow the change.
+const WRONG_STATUS: &str = "the job is ";
+
 /// What an update did to the elements of an array.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UpdatedArray {
@@ -57,7 +60,7 @@ impl Client {
                 Ok(()) => drop(is_changed.insert(id)),
                 // An element may have started since it was listed, which is like starting earlier.
                 Err(refusal)
-                    if !named.contains(id) && refusal.message.starts_with("the job is ") =>
+                    if !named.contains(id) && refusal.message.starts_with(WRONG_STATUS) =>
                 {
                     has_started.insert(id);
                     *result = Ok(());
@@ -124,7 +127,8 @@ impl Client {
                 let is_rejected = match &retried {
                     Ok(_) => {
                         result.clone_from(retries.next().ok_or_else(unexpected_reply)?);
-                        result.is_err()
+                        // If another client has retried the job, its options are in use.
+                        result.as_ref().is_err_and(|it| !it.message.starts_with(WRONG_STATUS))
                     }
                     Err(error) => error.is_definite(),
                 };

@@ -22,6 +22,10 @@ pub(crate) fn purged_input(input: &str, job: JobId) -> String {
 #[cfg(feature = "server")]
 pub(crate) const STAGES_MAX: usize = 500;
 
+/// Maximum number of an array's consequences in a response.
+#[cfg(feature = "server")]
+pub(crate) const CONSEQUENCES_MAX: usize = 64;
+
 /// All jobs that prerequisites and batches connect to one job, in either direction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -54,6 +58,14 @@ pub struct Workflow {
     /// again. They are in the order of submission.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
     pub stale_inputs: Vec<JobId>,
+    /// If `id` is an array, the first 64 jobs that did not run because of it.
+    /// Another array stands for its elements.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    pub(crate) consequences: Vec<JobId>,
+    /// Set if there are consequences, and `retryable` also has jobs that are neither consequences
+    /// nor part of the array.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_unrelated: bool,
 }
 
 /// The jobs of a [`Workflow`] that have the same name and depth.

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections;
 use crate::jobs::dependencies::workflow::{
-    STAGES_MAX, StatusCounts, WORKFLOW_JOBS_MAX, Workflow, WorkflowFailure, WorkflowStage,
+    CONSEQUENCES_MAX, STAGES_MAX, StatusCounts, WORKFLOW_JOBS_MAX, Workflow, WorkflowFailure,
+    WorkflowStage,
 };
 use crate::jobs::job::Status;
+use crate::jobs::job::cause::Cause;
 use crate::queue::job::{Job, Kind, cut};
 use crate::queue::machine::Machine;
 use crate::types::JobId;
@@ -86,13 +88,12 @@ impl Machine {
         (graphs, None)
     }
 
-    /// Searches breadth first, and returns whether it stopped at the limit. Readers come first, so
-    /// that the largest array does not crowd out its dependents.
+    /// Searches breadth first, and returns whether it stopped at the limit.
     fn connected_jobs<'a>(&'a self, origin: &'a Job) -> (Vec<&'a Job>, bool) {
         let (mut jobs, mut seen) = (vec![origin], BTreeSet::from([origin.sequence]));
         let mut visited = 0;
         while let Some(&job) = jobs.get(visited) {
-            for other in self.readers_of(job).chain(self.inputs_of(job)) {
+            for other in self.inputs_of(job).chain(self.readers_of(job)) {
                 if seen.insert(other.sequence) {
                     if jobs.len() == WORKFLOW_JOBS_MAX {
                         return (jobs, true);
@@ -128,14 +129,19 @@ impl Machine {
         first_failure(&found).filter(|it| it.status == Status::Cancelled || !it.ended_waiting())
     }
 
-    /// Returns the other jobs that failed without running because of `causes`, directly or not. An
+    /// Returns the other jobs that ended without running because of `causes`, directly or not. An
     /// array is left out: it follows its elements, and its own retry would repeat all of them.
     pub(crate) fn failed_because_of<'a>(&'a self, causes: &[&'a Job]) -> Vec<&'a Job> {
         let mut seen: BTreeSet<u64> = causes.iter().map(|job| job.sequence).collect();
         let (mut open, mut found) = (causes.to_vec(), Vec::<&'a Job>::new());
         while let Some(job) = open.pop() {
             for reader in self.readers_of(job) {
-                let is_consequence = reader.status == Status::Failed && reader.ended_waiting();
+                let is_cancelled_by_user =
+                    reader.status == Status::Cancelled && !reader.is_array() && {
+                        let error = reader.ending.as_ref().and_then(|it| it.error.as_deref());
+                        Cause::of(error.unwrap_or_default(), None) != Cause::Prerequisite
+                    };
+                let is_consequence = reader.ended_waiting() && !is_cancelled_by_user;
                 if is_consequence && seen.insert(reader.sequence) {
                     open.push(reader);
                     found.extend((!reader.is_array()).then_some(reader));
@@ -249,7 +255,24 @@ pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
 }
 
 impl WorkflowGraph<'_> {
-    pub(crate) fn summary(&self) -> Workflow {
+    /// Returns [`Workflow::consequences`] and [`Workflow::has_unrelated`].
+    fn consequences(&self, machine: &Machine) -> (Vec<JobId>, bool) {
+        if !self.origin.is_array() {
+            return (Vec::new(), false);
+        }
+        // A retry of an array's id also covers its elements.
+        let id_for_retry = |job: &Job| machine.array_of(job).map_or(job.id, |array| array.id);
+        let mut related = BTreeSet::from([self.origin.id]);
+        let ids = machine.failed_because_of(&[self.origin]).into_iter().map(id_for_retry);
+        let mut ids: Vec<JobId> = ids.filter(|id| related.insert(*id)).collect();
+        ids.truncate(CONSEQUENCES_MAX);
+        let is_unrelated = |job: &&Job| is_retryable(job) && !related.contains(&id_for_retry(job));
+        let has_unrelated = !ids.is_empty() && self.jobs.iter().any(is_unrelated);
+        (ids, has_unrelated)
+    }
+
+    pub(crate) fn summary(&self, machine: &Machine) -> Workflow {
+        let (consequences, has_unrelated) = self.consequences(machine);
         let ids = |is_wanted: fn(&Job) -> bool| {
             self.jobs.iter().filter(|job| is_wanted(job)).map(|job| job.id).collect()
         };
@@ -277,6 +300,8 @@ impl WorkflowGraph<'_> {
             unfinished: ids(|job| !job.status.is_final()),
             too_large: self.is_too_large,
             stale_inputs: self.stale.iter().map(|job| job.id).collect(),
+            consequences,
+            has_unrelated,
         }
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             checkpoints(machine, *id, *fence, name.as_deref()).unwrap_or_else(Reply::Refused)
         }
         Request::GetWorkflow { id } => match machine.workflow(*id) {
-            Some(graph) => Reply::Workflow(Box::new(graph.summary())),
+            Some(graph) => Reply::Workflow(Box::new(graph.summary(machine))),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
         Request::ListResources { worker } => {

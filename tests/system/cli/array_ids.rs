@@ -138,13 +138,35 @@ fn suggested_retry_completes_the_dependents() {
     cluster.raftq(&["wait", &merge]);
 
     let retried = answer(&cluster, &format!("dead retry {array}"));
-    assert!(retried.contains("leaves out 4 other jobs"), "{retried}");
+    assert!(retried.contains("leaves out 2 jobs"), "{retried}");
     assert_eq!(cluster.ok(&["status", &merge]), "failed\n");
     let suggestion = suggestion(&array);
     fs::write(&fixed, "").unwrap();
     cluster.ok(&suggestion.split(' ').collect::<Vec<_>>());
     cluster.ok(&["wait", &merge]);
     assert_eq!(cluster.ok(&["result", &merge]), "3\n3\n");
+}
+
+#[test]
+fn suggested_retry_leaves_unrelated_jobs_alone() {
+    let cluster = Cluster::start("array unrelated", 1, &[]);
+    let fixed = cluster.dir().join("fixed");
+    let shared = submit(&cluster, &[], "true");
+    let unrelated = submit(&cluster, &["--after", &shared, "--tag", "absent"], "true");
+    cluster.ok(&["cancel", &unrelated]);
+    let gate = Gate::new(&cluster, "gate");
+    let script = format!("{}; [ -e '{}' ]", gate.shell(), fixed.display());
+    let array = submit(&cluster, &["--after", &shared, "--array", "1-2"], &script);
+    let merge = submit(&cluster, &["--after", &array, "--after-failed", "cancel"], "true");
+    let unwanted = submit(&cluster, &["--after", &array], "true");
+    cluster.ok(&["cancel", &unwanted]);
+    gate.open();
+    let summary = answer(&cluster, &format!("wait {array}"));
+    let suggestion = summary.lines().find_map(|it| it.strip_prefix("  To retry them: raftq "));
+    fs::write(&fixed, "").unwrap();
+    cluster.ok(&suggestion.unwrap().split(' ').collect::<Vec<_>>());
+    cluster.ok(&["wait", &merge]);
+    assert_eq!(cluster.ok(&["status", &unrelated, &unwanted]), "cancelled\ncancelled\n");
 }
 
 #[test]

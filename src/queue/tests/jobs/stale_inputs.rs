@@ -165,7 +165,10 @@ fn without_steps_only_a_first_attempt_completes_and_is_marked() {
         repair_input(rig);
         rig.finish(READER, true);
         assert_eq!((rig.status(READER), is_marked(rig)), (Status::Completed, true));
-        assert_eq!(rig.machine.workflow(id(INPUT)).unwrap().summary().stale_inputs, [id(READER)]);
+        assert_eq!(
+            rig.machine.workflow(id(INPUT)).unwrap().summary(&rig.machine).stale_inputs,
+            [id(READER)]
+        );
 
         second.finish(READER, false);
         second.assign_one(READER, "w", 1);

@@ -40,7 +40,7 @@ fn every_job_leads_to_the_same_stages_and_first_failure() {
         finish(&mut rig, number, completed);
     }
     for number in 1..=6 {
-        let workflow = rig.machine.workflow(id(number)).unwrap().summary();
+        let workflow = rig.machine.workflow(id(number)).unwrap().summary(&rig.machine);
         let stages = workflow.stages.iter();
         let stages: Vec<_> = stages.map(|it| (&*it.name, it.counts.total(), &*it.after)).collect();
         let (split, work) = (("split", 1, &[][..]), ("work", 3, &[0][..]));
@@ -48,5 +48,5 @@ fn every_job_leads_to_the_same_stages_and_first_failure() {
         assert_eq!(workflow.first_failure.unwrap().error, "error 5");
         assert_eq!(workflow.retryable, [2, 4, 5, 6].map(id));
     }
-    assert_eq!(rig.machine.workflow(id(7)).unwrap().summary().unfinished, [id(7)]);
+    assert_eq!(rig.machine.workflow(id(7)).unwrap().summary(&rig.machine).unfinished, [id(7)]);
 }
