@@ -129,6 +129,27 @@ pub(crate) fn setting(name: &str) -> Option<PathBuf> {
     Some(directory.join("raftq").join(name))
 }
 
+/// Returns the path of a file in the running user's own settings, if this process is part of a job
+/// whose `HOME` belongs to another user or host. `--here` sends the submitter's `HOME`.
+#[cfg(feature = "server")]
+fn own_setting(name: &str) -> Option<PathBuf> {
+    use std::os::unix::fs::MetadataExt;
+
+    use nix::unistd::{Uid, User};
+
+    let (_job, home, uid) = (variable("RAFTQ_JOB_ID")?, variable("HOME")?, Uid::effective());
+    if fs::metadata(home).is_ok_and(|home| home.uid() == uid.as_raw()) {
+        return None;
+    }
+    Some(User::from_uid(uid).ok()??.dir.join(".config/raftq").join(name))
+}
+
+/// This build cannot read the user database.
+#[cfg(not(feature = "server"))]
+fn own_setting(_name: &str) -> Option<PathBuf> {
+    None
+}
+
 fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
@@ -148,7 +169,9 @@ impl Location {
     }
 
     fn default(name: &str) -> Option<Self> {
-        Some(Self { path: setting(name)?, variable: None, is_required: false })
+        let usual = setting(name)?;
+        let path = own_setting(name).filter(|_| fs::File::open(&usual).is_err()).unwrap_or(usual);
+        Some(Self { path, variable: None, is_required: false })
     }
 
     /// Returns whether there is a file to read. An inaccessible settings directory causes only a

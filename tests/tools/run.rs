@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
 
-use crate::needs::{PYTHON, ROOT, Test, python, tests};
+use crate::needs::{MOUNT_NAMESPACE, PYTHON, ROOT, SETPRIV, Test, python, tests};
 use crate::support::harness::{Cluster, path_with_raftq};
+use crate::support::probe::add_token;
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -15,6 +16,9 @@ pub(crate) fn tests() -> Vec<Test> {
         [ROOT] => {
             output_paths_are_opened_as_the_commands_user,
             most_variables_fit_beside_a_job_token,
+        }
+        [MOUNT_NAMESPACE, SETPRIV] => {
+            job_with_another_users_home_finds_its_own_token,
         }
     }
 }
@@ -77,4 +81,39 @@ fn most_variables_fit_beside_a_job_token() {
     args.extend(flags.iter().map(String::as_str));
     args.extend(["--", "sh", "-c", "env | grep -cE '^(V[0-9]+|RAFTQ_JOB_TOKEN|RAFTQ_JOB_ADDR)='"]);
     assert_eq!(cluster.ok(&args), "1026\n");
+}
+
+/// Gives the user 64123 a home with a token, in a private copy of the user database.
+const AS_SERVICE_USER: &str = r#"
+    cp "$(command -v raftq)" raftq
+    mkdir -p svc/.config/raftq open/.config/raftq closed svc/empty
+    (umask 077; echo "$TOKEN" >svc/.config/raftq/token; echo x >open/.config/raftq/token)
+    chmod 755 . raftq; chmod 700 closed; chown -R 64123 svc
+    echo "svc:x:64123:64123::$PWD/svc:/bin/sh" >passwd; mount --bind passwd /etc/passwd
+    for variables; do
+        env $variables setpriv --reuid 64123 --regid 64123 --clear-groups ./raftq list >&2 &&
+            echo found || echo none
+    done"#;
+
+fn job_with_another_users_home_finds_its_own_token() {
+    let cluster = Cluster::start("nested token", 1, &[]);
+    let (dir, job) = (cluster.dir().display(), format!("RAFTQ_JOB_ID={}", "1".repeat(32)));
+    let cases = [
+        (format!("{job} HOME={dir}/closed"), "found"),
+        (format!("{job} HOME={dir}/open"), "found"),
+        (format!("{job} HOME=/another/host XDG_CONFIG_HOME=/another/host/.config"), "found"),
+        (format!("{job} HOME={dir}/svc/empty"), "none"),
+        (format!("HOME={dir}/closed"), "none"),
+    ];
+    let output = Command::new("unshare")
+        .args(["--mount", "sh", "-ec", AS_SERVICE_USER, "sh"])
+        .args(cases.iter().map(|(variables, _)| variables))
+        .current_dir(cluster.dir())
+        .env_clear()
+        .envs([("PATH", path_with_raftq()), ("RAFTQ_ADDRS", cluster.addrs())])
+        .env("TOKEN", add_token(&cluster, "svc", &[]))
+        .output()
+        .unwrap();
+    let found: Vec<&str> = str::from_utf8(&output.stdout).unwrap().lines().collect();
+    assert_eq!(found, cases.map(|(_, expected)| expected), "{output:?}");
 }

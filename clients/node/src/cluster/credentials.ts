@@ -2,6 +2,7 @@
 
 import { X509Certificate } from 'node:crypto';
 import { closeSync, existsSync, fstatSync, openSync, readFileSync, statSync } from 'node:fs';
+import { userInfo } from 'node:os';
 import { format, join, parse } from 'node:path';
 import { type SecureContext, createSecureContext } from 'node:tls';
 
@@ -36,6 +37,25 @@ function readSecret(path: string): Buffer {
     return readFileSync(file);
   } finally {
     closeSync(file);
+  }
+}
+
+/**
+ * Returns the running user's own settings directory, if this process is part of a job whose `HOME`
+ * belongs to another user or host, and cannot read `usual`. `--here` sends the submitter's `HOME`.
+ */
+function ownConfig(usual: string, home: string | undefined): string | undefined {
+  if (!home || !variable('RAFTQ_JOB_ID') || process.platform === 'win32') return undefined;
+  if (attempt(() => statSync(home).uid) === process.geteuid?.()) return undefined;
+  if (attempt(() => readFileSync(usual))) return undefined;
+  return attempt(() => join(userInfo().homedir, '.config'));
+}
+
+function attempt<T>(read: () => T): T | undefined {
+  try {
+    return read();
+  } catch {
+    return undefined;
   }
 }
 
@@ -87,8 +107,9 @@ export class Credentials {
   /** Returns the path of a file in `~/.config/raftq`, if the file exists. */
   #setting(name: string): string | undefined {
     const home = variable('HOME');
-    const config = variable('XDG_CONFIG_HOME') ?? (home && join(home, '.config'));
-    if (!config) return undefined;
+    const usual = variable('XDG_CONFIG_HOME') ?? (home && join(home, '.config'));
+    if (!usual) return undefined;
+    const config = ownConfig(join(usual, 'raftq', name), home) ?? usual;
     const path = join(config, 'raftq', name);
     try {
       return statSync(path, { throwIfNoEntry: false }) && path;

@@ -77,7 +77,17 @@ def addresses(addrs: Union[str, Sequence[str]]) -> List[str]:
 def setting(name: str) -> str:
     """The path of a file among the user's settings."""
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.join(os.path.expanduser("~"), ".config")
-    return os.path.join(config, "raftq", name)
+    path, home = os.path.join(config, "raftq", name), os.environ.get("HOME")
+    if os.name == "nt" or not (home and os.environ.get("RAFTQ_JOB_ID")) or os.access(path, os.R_OK):
+        return path
+    # A job from `--here` has its submitter's HOME, which may belong to another user or host.
+    import pwd
+    with contextlib.suppress(OSError):
+        if os.stat(home).st_uid == os.geteuid():
+            return path
+    with contextlib.suppress(KeyError):
+        return os.path.join(pwd.getpwuid(os.geteuid()).pw_dir, ".config", "raftq", name)
+    return path
 
 
 def _is_present(path: str) -> bool:
