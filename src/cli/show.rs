@@ -1,15 +1,20 @@
 //! The `show` subcommand, and job descriptions that other subcommands share.
 
 pub use crate::compat::cli_show::*;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use clap::Args;
 
 use crate::cli::support::checkpoints;
+use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
+use crate::cli::whole_output::Position;
 use crate::cli::workers::in_a_row;
 use crate::format::display::{command_line, moment, plain};
 use crate::format::job_references::Named;
@@ -26,7 +31,11 @@ use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::reason::roughly;
 use crate::jobs::resources::{JobUsage, format_bytes};
-use crate::types::{Millis, WorkerId};
+use crate::types::{Fence, Millis, WorkerId};
+use crate::worker::emptied_files;
+
+/// Maximum time spent reading the logs of a job's attempts from their workers.
+const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
@@ -81,8 +90,38 @@ pub(crate) fn show_record(
     for (at, what) in in_words(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
     }
+    for (attempt, notice) in emptied_file_notices(record, session) {
+        out.line(&format!("{:<24}  attempt {attempt}: {}", "warning", plain(&notice)))?;
+    }
     checkpoints::show(&record.checkpoints, out)?;
     out.flush().map(|()| Exit::Ok)
+}
+
+/// Returns what the logs say about output files that were emptied by attempts that resumed.
+fn emptied_file_notices(record: &JobRecord, session: &Session) -> Vec<(u32, String)> {
+    let job = &record.job;
+    let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
+    let has_file = setup.is_some_and(|it| it.stdout_path.is_some() || it.stderr_path.is_some());
+    if !has_file || record.checkpoints.is_empty() || job.past.is_empty() {
+        return Vec::new();
+    }
+    let mut attempts: BTreeMap<Fence, u32> =
+        job.fence.map(|it| (it, job.attempt)).into_iter().collect();
+    attempts.extend(job.past.iter().map(|past| (past.fence, past.attempt)));
+    let (deadline, mut found) = (Deadline::after(Some(LOGS_TIMEOUT)), Vec::new());
+    for (fence, attempt) in attempts.into_iter().rev().filter(|(fence, _)| *fence != Fence(0)) {
+        let log = if Some(fence) == job.fence && !job.output.is_empty() {
+            job.output.clone()
+        } else {
+            let limit = deadline.left_at_most(LOGS_TIMEOUT);
+            let piece = Position::start(job.id, fence).read_within(limit, session);
+            piece.map(|piece| piece.bytes).unwrap_or_default()
+        };
+        let notices = emptied_files::notices_in(&log).map(|it| it.trim_start_matches("raftq: "));
+        found.extend(notices.map(|notice| (attempt, notice.to_owned())));
+    }
+    found.reverse();
+    found
 }
 
 /// Formats the job's last progress report and its time. Empty if there is none.

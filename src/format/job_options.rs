@@ -23,7 +23,7 @@ use crate::format::json::base64_unless_text;
 use crate::format::metadata::{MetaEntry, OutputSize};
 use crate::format::resources::NeedList;
 use crate::format::schema::{Amounts, Base64, LeaseText, OneOrMany, Pairs};
-use crate::format::variable::Variable;
+use crate::format::variable::{INHERITED_PREFIX, Variable};
 use crate::format::{lease, times, values};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
@@ -550,6 +550,7 @@ impl JobOptions {
             let value = value
                 .clone()
                 .ok_or_else(|| format!("env: {name} has no value: write {name}=VALUE"))?;
+            env.remove(&format!("{INHERITED_PREFIX}{name}"));
             env.insert(name.clone(), value);
         }
         let set = |lists: &Option<Vec<ExitCodes>>| {

@@ -6,6 +6,10 @@ use std::str::FromStr;
 
 use crate::jobs::command_setup::variable_fault;
 
+/// `--here` repeats each GPU variable under this prefix, so that a worker can tell it from one of
+/// `--env`. Such a mark counts only while both have the same value.
+pub(crate) const INHERITED_PREFIX: &str = "RAFTQ_INHERITED_";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Variable {
     pub name: String,

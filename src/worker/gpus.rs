@@ -17,7 +17,11 @@ pub(super) fn detect() -> Vec<String> {
     let (devices, why_none) = match inherited() {
         Some(devices) => (devices, format!("{CUDA} names no device")),
         None => match system_tool::output(LISTER, &["-L"]) {
-            Ok(list) => (listed(&list), format!("{LISTER} lists no device")),
+            // Its exit code is not 0 if one GPU of several is lost, so only its output counts.
+            Ok(list) => {
+                let first = list.trim().lines().next().unwrap_or_default();
+                (listed(&list), format!("{LISTER} lists no device; it printed {first:?}"))
+            }
             Err(error) => (Vec::new(), format!("cannot run {LISTER}: {error}")),
         },
     };

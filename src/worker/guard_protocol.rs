@@ -16,6 +16,7 @@ use crate::jobs::job::{Body, Verdict};
 use crate::jobs::resources::{MEMORY, Resource, Usage};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::worker::clock::Moment;
+use crate::worker::emptied_files::RESUMES;
 use crate::worker::job_variables;
 use crate::worker::output_files::OutputDir;
 
@@ -176,6 +177,9 @@ impl Start {
         variables.extend(job_variables::of_grant(details.slots, &details.resources));
         let credentials = job_variables::CREDENTIALS.map(|name| setup.env.remove_entry(name));
         variables.extend(credentials.into_iter().flatten());
+        if details.has_checkpoints && (setup.stdout_path.is_some() || setup.stderr_path.is_some()) {
+            variables.insert(RESUMES.into(), String::new());
+        }
         let memory_limit_bytes = details.resources.get(MEMORY).map(Resource::amount);
         Some(Self {
             fence,

@@ -10,6 +10,7 @@
 //! ```
 
 pub mod clock;
+pub(crate) mod emptied_files;
 pub(crate) mod equipment;
 mod frame_writer;
 pub(crate) mod free_space;

@@ -16,6 +16,7 @@ mod past_start_times;
 mod payload_template;
 pub(super) mod placement;
 mod range;
+mod secrets;
 mod shell_lines;
 mod template;
 pub mod unique_conflicts;

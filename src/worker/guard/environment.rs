@@ -10,7 +10,8 @@ use clap::Args;
 use rustix::param::page_size;
 
 use crate::collections::CollectExt;
-use crate::format::variable::Variable;
+use crate::format::variable::{INHERITED_PREFIX, Variable};
+use crate::worker::emptied_files::RESUMES;
 use crate::worker::guard::piped_variables::{ENV_PIPED, FLAG};
 use crate::worker::guard::spawn::ARGUMENT_PAGES_MAX;
 use crate::worker::guard_protocol::Start;
@@ -152,8 +153,9 @@ impl Surroundings {
         // The worker may itself run inside a job that has a group.
         found.variables.remove(OsStr::new(ENV_GROUP));
         let order = found.variables.get(OsStr::new(CUDA_ORDER)).cloned();
-        start.variables.iter().for_each(|(name, value)| found.set(name, value));
-        start.setup.env.iter().for_each(|(name, value)| found.set(name, value));
+        let provided = start.variables.iter().filter(|(name, _)| *name != RESUMES);
+        provided.for_each(|(name, value)| found.set(name, value));
+        found.set_job_variables(&start.setup.env);
         // All jobs of a worker must mean the same device by an index.
         if start.variables.contains_key(CUDA) {
             found.set(CUDA_ORDER, order.unwrap_or_else(|| CUDA_ORDER_DEFAULT.into()));
@@ -184,6 +186,13 @@ impl Surroundings {
         }
         clean
     }
+}
+
+/// Returns the marks for the GPU variables among those that a job inherits from its submitter.
+pub(crate) fn inherited_marks(inherited: &BTreeMap<String, String>) -> Vec<(String, String)> {
+    let mark =
+        |name: &str| Some((format!("{INHERITED_PREFIX}{name}"), inherited.get(name)?.clone()));
+    GPU_VARIABLES.into_iter().filter_map(mark).collect()
 }
 
 /// Returns the variables that identify the job and attempt.
@@ -224,6 +233,23 @@ impl Environment {
     /// Returns the search path for the program.
     pub(in crate::worker) fn path(&self) -> &OsStr {
         self.variables.get(OsStr::new("PATH")).map_or(OsStr::new(PATH_DEFAULT), |path| path)
+    }
+
+    /// Adds a job's variables. If the worker has chosen the GPUs, the submitter's choice is
+    /// dropped, because it counts the devices of another host.
+    fn set_job_variables(&mut self, env: &BTreeMap<String, String>) {
+        let is_set = |name: &str| self.variables.contains_key(OsStr::new(name));
+        let has_chosen = GPU_VARIABLES.into_iter().any(|name| name != CUDA_ORDER && is_set(name));
+        let is_gpu_variable = |name: &str| GPU_VARIABLES.contains(&name);
+        for (name, value) in env {
+            let is_mark = name.strip_prefix(INHERITED_PREFIX).is_some_and(is_gpu_variable);
+            let is_overruled = has_chosen
+                && is_gpu_variable(name)
+                && env.get(&format!("{INHERITED_PREFIX}{name}")) == Some(value);
+            if !is_mark && !is_overruled {
+                self.set(name, value);
+            }
+        }
     }
 
     fn set(&mut self, name: &str, value: impl Into<OsString>) {

@@ -17,7 +17,9 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::param::page_size;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit};
 
+use crate::jobs::output_layout::Stream;
 use crate::jobs::output_path;
+use crate::worker::emptied_files::{self, RESUMES};
 use crate::worker::guard::environment::{Environment, Surroundings};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_mark::Mark;
@@ -105,7 +107,7 @@ impl Launcher {
             let reason = reason_in(error, &start.argv, &found, self.surroundings.user.is_some());
             format!("cannot start '{program}': {reason}")
         };
-        let (Spawned { pid, failure }, pipes) = match self.spawn(start, &found, table, cgroup) {
+        let (Spawned { pid, failure }, mut pipes) = match self.spawn(start, &found, table, cgroup) {
             Ok(spawned) => spawned.ok_or_else(not_started)?,
             Err(error) => {
                 // Invalid or oversized arguments are the job's fault. Any other error means that
@@ -125,7 +127,7 @@ impl Launcher {
             log::warn!("cannot wait for a command that did not start: {error}");
         }
         let error = io::Error::from(errno);
-        let text = if step == Step::Chdir {
+        let mut text = if step == Step::Chdir {
             let folder = folder_of(&found).display().to_string();
             let folder = cut_text(&folder, PROGRAM_BYTES_QUOTED);
             format!(
@@ -147,6 +149,8 @@ impl Launcher {
         } else {
             cannot_start(&error)
         };
+        // The attempt has no log, but it may have emptied a file.
+        pipes.read(|_, log| text.extend(emptied_files::notices_in(log).flat_map(|it| ["; ", it])));
         let is_its_own = !matches!(step, Step::Setup | Step::SwitchUser);
         Err(LaunchError::new(is_its_own && !is_transient(errno.raw_os_error()), text))
     }
@@ -171,8 +175,14 @@ impl Launcher {
             env.map(|(name, value)| c_string([name.as_bytes(), value.as_bytes()].join(&b'=')));
         let env = env.collect::<io::Result<Vec<_>>>()?;
         let dir = c_string(found.dir.as_os_str().as_bytes())?;
+        let [stdout_path, stderr_path] = output_paths(start)?;
+        let notices = [(Stream::Stdout, &stdout_path), (Stream::Stderr, &stderr_path)];
+        let notices = notices.map(|(stream, path)| {
+            let path = path.as_deref().filter(|_| start.variables.contains_key(RESUMES))?;
+            Some(emptied_files::notice(stream, cut_text(path, PROGRAM_BYTES_QUOTED)))
+        });
         let [stdout_path, stderr_path] =
-            output_paths(start)?.map(|it| it.map(c_string).transpose());
+            [stdout_path, stderr_path].map(|it| it.map(c_string).transpose());
         let (stdout_path, stderr_path) = (stdout_path?, stderr_path?);
         let user = self.surroundings.user.as_ref().map(User::credentials).transpose()?;
         // Without a mark, a process is identified by its environment.
@@ -189,6 +199,7 @@ impl Launcher {
             dir: &dir,
             stdio: [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()],
             output_paths: [stdout_path.as_deref(), stderr_path.as_deref()],
+            emptied_notices: notices.each_ref().map(Option::as_deref),
             inherited: &self.inherited,
             keeps_inherited: found.inherits_descriptors,
             signals: &self.signals,

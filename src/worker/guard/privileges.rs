@@ -58,6 +58,7 @@ fn try_switch(user: &User) -> io::Result<Option<(Step, Errno)>> {
         dir: c"",
         stdio: [input.as_fd(), output.as_fd(), output.as_fd()],
         output_paths: [None; 2],
+        emptied_notices: [None; 2],
         inherited: &[],
         keeps_inherited: false,
         signals: &signals_to_reset(),

@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
 use std::{fs, io, ptr};
 
 use nix::libc;
-use rustix::fs::{Mode, OFlags, fchown, open};
+use rustix::fs::{FileType, Mode, OFlags, fchown, open, stat};
 use rustix::io::{Errno, write};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, chdir, getpid, getppid, set_parent_process_death_signal,
@@ -67,6 +67,8 @@ pub(super) struct Plan<'a> {
     pub(super) stdio: [BorrowedFd<'a>; 3],
     /// The files that replace stdout and stderr, relative to `dir`.
     pub(super) output_paths: [Option<&'a CStr>; 2],
+    /// For each of those files, the line for the log if the file had content.
+    pub(super) emptied_notices: [Option<&'a str>; 2],
     /// The result of [`inherited_descriptors`].
     pub(super) inherited: &'a [c_uint],
     /// Whether those descriptors stay open.
@@ -322,11 +324,14 @@ impl Child<'_> {
             chdir(self.plan.dir).map_err(|errno| (Step::Chdir, errno))?;
         }
         let [stdout, stderr] = self.plan.output_paths;
+        let [stdout_notice, stderr_notice] = self.plan.emptied_notices;
         if let Some(path) = stdout {
-            open_output(path).and_then(dup2_stdout).map_err(|errno| (Step::OpenStdout, errno))?;
+            let file = open_output(path, stdout_notice);
+            file.and_then(dup2_stdout).map_err(|errno| (Step::OpenStdout, errno))?;
         }
         if let Some(path) = stderr {
-            open_output(path).and_then(dup2_stderr).map_err(|errno| (Step::OpenStderr, errno))?;
+            let file = open_output(path, stderr_notice);
+            file.and_then(dup2_stderr).map_err(|errno| (Step::OpenStderr, errno))?;
         }
         Err((Step::Exec, self.search_and_exec()))
     }
@@ -412,10 +417,18 @@ impl Child<'_> {
     }
 }
 
-/// Creates or empties a file. Appending lets both streams share one file.
-fn open_output(path: &CStr) -> Result<OwnedFd, Errno> {
+/// Creates or empties a file. Appending lets both streams share one file. If the file had content,
+/// `notice` goes to stderr, which is still the guard's pipe.
+fn open_output(path: &CStr, notice: Option<&str>) -> Result<OwnedFd, Errno> {
+    let notice = notice.filter(|_| {
+        stat(path).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file() && it.st_size > 0)
+    });
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::APPEND;
-    open(path, flags | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::from_raw_mode(0o666))
+    let file = open(path, flags | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::from_raw_mode(0o666))?;
+    if let Some(notice) = notice {
+        write(rustix::stdio::stderr(), notice.as_bytes())?;
+    }
+    Ok(file)
 }
 
 /// Switches permanently to a user, which requires root. The C library's wrappers cannot be used,
@@ -480,6 +493,7 @@ mod tests {
             dir,
             stdio: [null.as_fd(); 3],
             output_paths: [None; 2],
+            emptied_notices: [None; 2],
             inherited: &[],
             keeps_inherited: false,
             signals: &signals_to_reset(),

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::json;
 
 use super::run::bash;
-use crate::support::gate::submit;
+use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, until};
 use crate::support::http;
 use crate::support::probe::{Caller, add_token};
@@ -47,6 +47,46 @@ fn streams_can_share_a_file_that_is_emptied_first() {
     );
     let one = bash(&cluster, &format!("raftq run --stderr /dev/null -- sh -c '{SCRIPT}'"));
     assert_eq!(one, (0, "a\nc\n".into(), String::new()));
+}
+
+#[test]
+fn attempt_that_resumes_says_that_it_has_emptied_a_file() {
+    let cluster = Cluster::start("paths resumed", 1, &[]);
+    let dir = cluster.dir().to_str().unwrap();
+    let start = |flags: &str, first: &str, second: &str| {
+        let options = ["--chdir", dir, "--retries", "1", "--backoff", "0s"];
+        let options: Vec<&str> = options.into_iter().chain(flags.split(' ')).collect();
+        let script = format!("[ $RAFTQ_ATTEMPT = 2 ] || {{ {first}; exit 1; }}; {second}");
+        submit(&cluster, &options, &script)
+    };
+    let warnings = |verb: &str, id: &str| {
+        let text = cluster.ok(&[verb, id]);
+        text.lines().filter(|line| line.contains("emptied") && line.contains(">>")).count()
+    };
+    let saves = "echo a; echo b >&2; raftq cursor n 1";
+    for (flags, first, expected) in [
+        ("--stdout {id}", saves, 1),
+        ("--stdout {id} --stderr {id}", saves, 1),
+        ("--stdout {id} --stderr {id}.err", saves, 2),
+        ("--stdout {id}", "raftq step s --stream -- echo a", 1),
+        ("--stdout {id}", "echo a", 0),
+        ("--stdout {id}", "raftq cursor n 1", 0),
+        ("--stdout {id}.{attempt}", saves, 0),
+    ] {
+        let id = start(flags, first, "echo c${RAFTQ_RESUMES+!}");
+        cluster.ok(&["wait", &id]);
+        assert_eq!([warnings("logs", &id), warnings("show", &id)], [expected; 2], "{flags}");
+        let path = cluster.dir().join(id + if flags.contains("attempt") { ".2" } else { "" });
+        assert_eq!(fs::read_to_string(path).unwrap(), "c\n");
+    }
+    let gate = Gate::new(&cluster, "gate");
+    let running = start("--stdout {id}", saves, &gate.shell());
+    until("show warns of a running attempt", || (warnings("show", &running) == 1).then_some(()));
+    gate.open();
+    fs::create_dir(cluster.dir().join("gone")).unwrap();
+    let unstarted = start("--stdout {id} --stderr gone/e", &format!("{saves}; rm -r gone"), ":");
+    assert!(!cluster.raftq(&["wait", &unstarted]).status.success());
+    assert_eq!(warnings("show", &unstarted), 1);
 }
 
 #[test]

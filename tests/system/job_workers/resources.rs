@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::commands::{Process, cluster, result, worker_token, workers};
 use crate::support::gate::{Gate, submit};
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{Cluster, until, write_executable};
 use crate::support::http;
 
 const PRINT_GRANT: &str = "echo $RAFTQ_SLOTS:$RAFTQ_RESOURCE_GPU:${CUDA_VISIBLE_DEVICES-unset}";
@@ -228,6 +228,15 @@ fn auto_declares_no_gpu_that_is_hidden() {
         worker(&cluster, &["--resource", "gpu=auto"], &[("CUDA_VISIBLE_DEVICES", "")]);
     assert_eq!(entry["resources"], Value::Null);
     process.wait_for("gpu=auto declares no GPU");
+}
+
+#[test]
+fn auto_quotes_a_failing_lister() {
+    let cluster = cluster("resources failing lister", 1);
+    let script = "#!/bin/sh\necho Driver/library version mismatch; exit 18\n";
+    write_executable(&cluster.dir().join("nvidia-smi"), script);
+    let env = [("PATH", cluster.dir().to_str().unwrap())];
+    worker(&cluster, &["--resource", "gpu=auto"], &env).0.wait_for("version mismatch");
 }
 
 #[test]

@@ -2,17 +2,20 @@
 
 import os
 import re
+import tempfile
 import unittest
 from pathlib import Path
 from unittest import mock
 
 from engine_support import ROOT, Lab, support, until
 from raftq import RaftqError, _engines, _here, new_job_id
+from raftq._core._frames import setting
 
 
 def sample_variables():
     """Uses every text in the command line's rules and their tests as a name, and as a value."""
-    source = (ROOT / "src/cli/submit/here.rs").read_text()
+    files = ("submit/here.rs", "submit/secrets.rs")
+    source = "".join((ROOT / "src/cli" / name).read_text() for name in files)
     texts = sorted(set(re.findall(r'"((?:[^"\\]|\\.)*)"', source, re.DOTALL)))
     words = {word for text in texts for word in text.split() if re.fullmatch("[A-Z_0-9]+", word)}
     names = [*words, *(f"my_{word.lower()}2_X" for word in words), "NOTIFY_SOCKET", "a.b", "1A"]
@@ -26,6 +29,30 @@ def job(*command, **need):
     return {"job_id": new_job_id(), "command": command, **placement}
 
 
+class Secrets(unittest.TestCase):
+    def test_shared_cases_are_sent_or_left_out(self):
+        for case in (ROOT / "tests/support/secrets.txt").read_text().split("\n\n"):
+            rows = re.findall(r"(?m)^(send|omit|given) (\w+)=(.*)", case)
+            given = {name: value for verdict, name, value in rows if verdict == "given"}
+            sent = {name: value for verdict, name, value in rows if verdict != "omit"}
+            environment = {name: value for _, name, value in rows}
+            with mock.patch.dict(os.environ, environment, clear=True):
+                with mock.patch.object(_here, "_warn"):
+                    self.assertEqual(_here.variables(given, ""), {"LANG": "", **sent})
+
+    def test_job_with_a_foreign_home_uses_its_own_settings(self):
+        job_id, own = {"RAFTQ_JOB_ID": "1" * 32}, mock.Mock(pw_dir="/svc")
+        mine = self.enterContext(tempfile.TemporaryDirectory())
+        for variables, home in (
+            ({"HOME": "/another/host", **job_id}, "/svc"),
+            ({"HOME": "/another/host"}, "/another/host"),
+            ({"HOME": mine, **job_id}, mine),
+        ):
+            with mock.patch.dict(os.environ, variables, clear=True):
+                with mock.patch("pwd.getpwuid", return_value=own):
+                    self.assertEqual(setting("token"), f"{home}/.config/raftq/token")
+
+
 class Commands(unittest.TestCase):
     def setUp(self):
         self.lab = self.enterContext(Lab("--resource", "mem=8GiB"))
@@ -35,12 +62,23 @@ class Commands(unittest.TestCase):
 
     def test_variables_are_those_of_the_command_line(self):
         given = {**sample_variables(), "XDG_CONFIG_HOME": str(self.lab.folder)}
+        given.update(CUDA_VISIBLE_DEVICES="", ROCR_VISIBLE_DEVICES="7")
         self.lab.env = given
         stored = self.lab.client.get(bytes.fromhex(self.lab.cli("submit", "--here", "--", "true")))
         expected = dict(each.split("=", 1) for each in stored["options"]["setup"]["env_list"])
         with mock.patch.dict(os.environ, given, clear=True), self.assertLogs("raftq"):
             self.assertEqual(_here.variables({}, "").items() ^ expected.items(), set())
         self.assertGreater(len(given) - len(expected), 50)
+
+    def test_worker_that_hides_its_gpus_overrules_only_inherited_ones(self):
+        lab = self.enterContext(Lab("--resource", "gpu=3,"))
+        for given, expected in (({}, "unset"), ({"ROCR_VISIBLE_DEVICES": "7"}, "7")):
+            with mock.patch.dict(os.environ, ROCR_VISIBLE_DEVICES="7"):
+                env = _here.variables(given, "")
+            script = ["sh", "-c", "echo ${ROCR_VISIBLE_DEVICES-unset}"]
+            job_id = lab.client.submit(command=script, env=env)
+            lab.client.wait([job_id], support.DEADLINE_S)
+            self.assertEqual(lab.cli("result", job_id.hex()).strip(), expected)
 
     def test_purged_job_has_not_completed(self):
         purged = job("true")
