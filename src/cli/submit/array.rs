@@ -1,8 +1,11 @@
 //! `submit --array` and `--each-line`: validates every element, then submits them under one id.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::env;
 use std::io::{self, IsTerminal};
 use std::path::Path;
+use std::sync::Arc;
 
 use crate::cli::jobs::{self, WaitArgs};
 use crate::cli::submit::array_args::{ArrayArgs, INDEX, rejected};
@@ -21,18 +24,21 @@ use crate::cli::support::session::Session;
 use crate::cli::workers::{self, Need};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
+use crate::format::variable::INHERITED_PREFIX;
 use crate::format::{new_job, times};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
-use crate::jobs::job::{Body, NewJob};
+use crate::jobs::job::{Body, JobView, NewJob};
 use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
 use crate::types::{JobId, QueueName};
-use crate::wire::message::Submitted;
+use crate::wire::message::{Code, Submitted};
 use crate::wire::request::job_bytes_max;
 
 /// Maximum elements per request, and so per log entry.
 const CHUNK_JOBS_MAX: usize = 256;
+
+type Variables = BTreeMap<String, String>;
 
 /// Builds the elements of an array on demand.
 struct Plan {
@@ -83,17 +89,83 @@ impl Plan {
 
     /// Iterates over the elements, starting at a position.
     fn elements(&self, from: u64) -> impl Iterator<Item = Result<NewJob, Failure>> {
+        self.elements_with(&self.defaults, from)
+    }
+
+    fn elements_with<'a>(
+        &'a self,
+        defaults: &'a JobOptions,
+        from: u64,
+    ) -> impl Iterator<Item = Result<NewJob, Failure>> {
         let rest = usize::try_from(from).ok().and_then(|from| self.values.get(from..));
-        (from..).zip(rest.unwrap_or_default()).map(|(at, [index, line])| {
-            let element = self.element(element_id(self.id, at), index, line);
+        (from..).zip(rest.unwrap_or_default()).map(move |(at, [index, line])| {
+            let element = self.element(element_id(self.id, at), index, line, defaults);
             element.map_err(|why| rejected(&format!("element {index}"), &why))
         })
     }
 
-    fn element(&self, id: JobId, index: &str, line: &str) -> Result<NewJob, String> {
+    fn element(
+        &self,
+        id: JobId,
+        index: &str,
+        line: &str,
+        defaults: &JobOptions,
+    ) -> Result<NewJob, String> {
         let mut asked = resolve(self.template.fill(&[index, line])?, false)?;
         asked.meta.get_or_insert_default().push(MetaEntry::new(INDEX.into(), index.into())?);
-        new_job::job(asked, id, &self.queue, &self.defaults)
+        new_job::job(asked, id, &self.queue, defaults)
+    }
+
+    /// Hashes the elements as if they inherited these variables.
+    fn digest(&self, kind: u8, inherited: Option<Variables>) -> Result<u64, Failure> {
+        let defaults =
+            JobOptions { inherited_env: inherited.map(Arc::new), ..self.defaults.clone() };
+        let mut digest = Fold::new(kind);
+        for element in self.elements_with(&defaults, 0) {
+            let encoded = rmp_serde::to_vec(&element?);
+            digest.bytes(&encoded.map_err(|error| Failure::other(error.to_string()))?);
+        }
+        Ok(u64::try_from(digest.finish() >> 64).unwrap_or_default())
+    }
+
+    /// Returns the array's digest, which ignores inherited variables, because each login has its
+    /// own. Version 0.4.0 included them, so an `existing` array may have that form instead.
+    fn identity(&self, existing: Option<&JobView>, session: &Session) -> Result<u64, Failure> {
+        let Some(inherited) = &self.defaults.inherited_env else { return self.digest(b'a', None) };
+        let digest = self.digest(b'h', None)?;
+        let Some(existing) = existing else { return Ok(digest) };
+        let first = find(element_id(self.id, 0), session).ok().flatten();
+        let earlier = first.as_ref().map(|first| &setup_of(first.options.as_deref()).env);
+        if setup_of(existing.options.as_deref()).array_digest == Some(digest) {
+            if let Some(earlier) = earlier {
+                self.note_changed_variables(earlier)?;
+            }
+            return Ok(digest);
+        }
+        // That version had another secret filter, so its first element says which names it sent.
+        let names = earlier.unwrap_or(inherited).keys();
+        let names = names.filter(|name| !name.starts_with(INHERITED_PREFIX));
+        let value = |name: &String| inherited.get(name).cloned().or_else(|| env::var(name).ok());
+        self.digest(b'a', Some(names.filter_map(|it| Some((it.clone(), value(it)?))).collect()))
+    }
+
+    /// Names the variables in which the first element now differs from the accepted one.
+    fn note_changed_variables(&self, earlier: &Variables) -> Result<(), Failure> {
+        let Some(first) = self.elements(0).next().transpose()? else { return Ok(()) };
+        let now = &setup_of(first.options.as_deref()).env;
+        let names = earlier.keys().chain(now.keys()).map(String::as_str);
+        let is_changed = |name: &&str| {
+            earlier.get(*name) != now.get(*name) && !name.starts_with(INHERITED_PREFIX)
+        };
+        let changed: BTreeSet<&str> = names.filter(is_changed).collect();
+        if !changed.is_empty() {
+            narrate(&format!(
+                "raftq: the elements that array {} already has keep their earlier values of {}",
+                self.id,
+                Vec::from_iter(changed).join(", ")
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the array's own job. `digest` makes other elements under the same id a conflict.
@@ -128,36 +200,36 @@ pub(in crate::cli) fn run(
     let args = &SubmitArgs { options, ..args.clone() };
     times::hold_now();
     let plan = Plan::new(array, args, placement)?;
-    let (mut digest, mut needs, mut bytes) = (Fold::new(b'a'), BTreeSet::new(), 0);
-    let mut files = OutputFiles::default();
-    for element in plan.elements(0) {
+    let (mut files, mut needs, mut bytes) = (OutputFiles::default(), BTreeSet::new(), 0);
+    // A token may not be allowed to read the limits.
+    let bytes_max = LazyCell::new(|| session.limits().map_or(u64::MAX, |it| it.resident_bytes_max));
+    for (count, element) in (1..).zip(plan.elements(0)) {
         let element = element?;
         if let Some(fault) = element.fault() {
             return Err(rejected("invalid array", &fault));
         }
         files.claim(&element).map_err(|why| rejected("invalid array", &why))?;
-        let encoded = rmp_serde::to_vec(&element);
-        digest.bytes(&encoded.map_err(|error| Failure::other(error.to_string()))?);
         bytes += element.options.as_ref().map_or(0, |options| options.memory()) as u64;
+        if count > CHUNK_JOBS_MAX && bytes > *bytes_max {
+            return Err(Failure::other(format!(
+                "the array needs at least {bytes} bytes for its first {count} elements, but the \
+                 cluster's limit is {}; nothing was submitted",
+                *bytes_max
+            ))
+            .hint(
+                "Split the array, pass fewer variables, or raise `cluster limits --resident-max`.",
+            ));
+        }
         if needs.len() < NEEDS_SHOWN_MAX {
             needs.extend(Need::of(&element));
         }
     }
-    let digest = u64::try_from(digest.finish() >> 64).unwrap_or_default();
-    let own = plan.own_job(&args.options, digest)?;
-    // A token may not be allowed to read the limits.
-    if plan.values.len() > CHUNK_JOBS_MAX
-        && let Ok(limits) = session.limits()
-        && bytes > limits.resident_bytes_max
-    {
-        return Err(Failure::other(format!(
-            "the array needs at least {bytes} bytes, but the cluster's limit is {}; nothing was \
-             submitted",
-            limits.resident_bytes_max
-        ))
-        .hint("Split the array, pass fewer variables, or raise `cluster limits --resident-max`."));
+    let existing = args.id.map(|id| find(id, session)).transpose()?.flatten();
+    let mut own = plan.own_job(&args.options, plan.identity(existing.as_ref(), session)?)?;
+    if let Some(existing) = existing.as_ref().filter(|_| placement.has_queue()) {
+        own.queue = existing.queue.clone();
     }
-    let submitted = send(&plan, own, args, session)?;
+    let submitted = send(&plan, own, existing.is_some(), args, session)?;
     submit::print_index(submitted.index, args);
     if !args.wait {
         submit::print_id(&submitted, session, out)?;
@@ -182,6 +254,7 @@ pub(in crate::cli) fn run(
 fn send(
     plan: &Plan,
     own: NewJob,
+    exists: bool,
     args: &SubmitArgs,
     session: &Session,
 ) -> Result<Submitted, Failure> {
@@ -194,21 +267,38 @@ fn send(
             .hint(format!("To cancel it: {program} cancel {id}"))
     };
     let first_failed = |failure: Failure| {
-        if failure.exit == Exit::Unknown { unfinished(failure) } else { failure }
+        if failure.exit == Exit::Unknown {
+            unfinished(failure)
+        } else if exists && failure.message.contains(&Code::AlreadyExists.to_string()) {
+            failure.hint(
+                "To resume an array, use the same command, input and directory. A new id would run \
+                 its accepted elements again.",
+            )
+        } else {
+            failure
+        }
     };
-    let exists = args.id.is_some() && submitted_count(id, session)?.is_some();
-    let mut sent = 0;
     // If possible, the first elements go with the array, so that their rejection leaves nothing.
-    let mut array = if exists || args.options.unique.is_some() {
-        session.submit(own).map_err(first_failed)?
-    } else {
-        let mut jobs = chunk(plan, 0)?;
-        sent = jobs.len() as u64;
-        jobs.insert(0, own);
-        let results = session.submit_atomic(jobs).map_err(|it| first_failed(it.failure))?;
-        let first = results.into_iter().next();
-        first.ok_or_else(|| Failure::other("the node's response omits the array"))?
+    let is_alone = exists || args.options.unique.is_some();
+    let first = chunk(plan, 0)?;
+    let mut sent = if is_alone { 0 } else { first.len() as u64 };
+    let begin = |own: NewJob| {
+        if is_alone {
+            return session.submit(own);
+        }
+        let jobs = std::iter::once(own).chain(first.iter().cloned()).collect();
+        let array = session.submit_atomic(jobs).map_err(|it| it.failure)?.into_iter().next();
+        array.ok_or_else(|| Failure::other("the node's response omits the array"))
     };
+    // If `--queue` has a placeholder, the array is in the default queue, which a token may lack.
+    let other_queue = first.first().map(|it| it.queue.clone()).filter(|it| *it != own.queue);
+    let mut array = match (begin(own.clone()), other_queue) {
+        (Err(failure), Some(queue)) if failure.exit == Exit::Denied => {
+            begin(NewJob { queue, ..own })
+        }
+        (begun, _) => begun,
+    }
+    .map_err(first_failed)?;
     if array.id != id {
         narrate(&format!("raftq: job {} holds the unique key; nothing was submitted", array.id));
         return Ok(array);
@@ -243,8 +333,16 @@ fn send(
 
 /// Returns how many elements an array has accepted, or `None` if there is no such job.
 fn submitted_count(id: JobId, session: &Session) -> Result<Option<u64>, Failure> {
+    Ok(find(id, session)?.map(|job| job.members.map_or(0, |members| members.submitted())))
+}
+
+fn setup_of(options: Option<&Options>) -> &Setup {
+    options.and_then(|options| options.setup.as_deref()).unwrap_or(Setup::NONE)
+}
+
+fn find(id: JobId, session: &Session) -> Result<Option<JobView>, Failure> {
     match session.get(id) {
-        Ok(job) => Ok(Some(job.members.map_or(0, |members| members.submitted()))),
+        Ok(job) => Ok(Some(job)),
         Err(failure) if failure.exit == Exit::NotFound => Ok(None),
         Err(failure) => Err(failure),
     }

@@ -64,7 +64,9 @@ fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
     loop {
         let number = text.line_number();
         let fault = |why: &str| rejected(&format!("--each-line: line {number}"), why);
-        let Some(line) = text.line().map_err(|why| fault(&why))? else { break };
+        let Some(line) = text.line().map_err(|why| with_file_name_hint(fault(&why)))? else {
+            break;
+        };
         bytes += line.len() + 1;
         if bytes > LINES_BYTES_MAX {
             return Err(fault(&format!("the lines have more than {LINES_BYTES_MAX} bytes")));
@@ -82,6 +84,17 @@ fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
         return Err(rejected("--each-line", "the input has no lines"));
     }
     Ok(values)
+}
+
+/// Explains an encoding error for input that is a list of file names.
+fn with_file_name_hint(failure: Failure) -> Failure {
+    if failure.message.contains("zero byte") || failure.message.contains("looks like UTF-16") {
+        failure.hint("Zero bytes cannot separate the lines: use `find` without -print0.")
+    } else if failure.message.contains("not UTF-8") {
+        failure.hint("If the line names a file, rename the file instead of converting the line.")
+    } else {
+        failure
+    }
 }
 
 /// Every line of `why` after the first becomes a hint.

@@ -66,6 +66,12 @@ impl Template {
         if has_lines && template.words().chain(payload).all(|word| word.column().is_none()) {
             return Err("the job uses no line: add a placeholder, as in `-- ./run {line}`".into());
         }
+        if let Some(text) = foreign_placeholder(pattern.0.command.as_deref().unwrap_or_default()) {
+            let known = names.join("} and {");
+            narrate(&format!(
+                "raftq: {text} stays as it is, because an array fills only {{{known}}}"
+            ));
+        }
         Ok(template)
     }
 
@@ -196,6 +202,23 @@ pub(super) fn reject_placeholders(options: &JobOptions) -> Result<(), Failure> {
         narrate(&format!("raftq: {flag} keeps its braces, because only --csv fills placeholders"));
     }
     Ok(())
+}
+
+/// Finds a placeholder of GNU parallel, or one with a format, that the command is unlikely to fill.
+fn foreign_placeholder(command: &[String]) -> Option<&str> {
+    let fills_braces =
+        |word: &str| ["find", "xargs", "parallel"].iter().any(|it| word.ends_with(it));
+    if command.iter().flat_map(|word| word.split(' ')).any(fills_braces) {
+        return None;
+    }
+    let parts = command.iter().flat_map(|word| word.split_inclusive('}'));
+    let mut braced = parts.filter_map(|part| part.split_at_checked(part.rfind('{')?));
+    let found = braced.find(|(before, text)| {
+        let has_format = text.starts_with("{index:") || text.starts_with("{line:");
+        let is_parallels = ["{}", "{.}", "{/}", "{//}", "{/.}", "{#}"].contains(text);
+        !before.ends_with('$') && (has_format || is_parallels)
+    });
+    found.map(|(_, text)| text)
 }
 
 /// Finds a well-known program in `words` that would run the following word as code.

@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 use crate::support::binary::raftq_binary;
 use crate::support::gate::{Gate, submit};
 use crate::support::harness::{Cluster, until};
+use crate::support::probe::add_token;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
 
@@ -202,10 +203,48 @@ fn repeated_submit_does_not_warn_about_workers() {
 }
 
 #[test]
+fn placeholder_of_another_tool_gets_a_warning() {
+    let cluster = Cluster::start("array braces", 1, &[]);
+    for (words, has_warning) in [
+        ("convert {index} {.}.jpg", true),
+        ("echo {index:03}", true),
+        ("echo {index} ${#}", false),
+        ("find {index} -exec ls {} +", false),
+    ] {
+        let output = raftq(&cluster, &format!("submit --array 1 --tag absent -- {words}"));
+        let has_warned = String::from_utf8_lossy(&output.stderr).contains("stays as it is");
+        assert!(output.status.success() && has_warned == has_warning, "{output:?}");
+    }
+}
+
+#[test]
+fn token_needs_only_the_queues_of_the_elements() {
+    let cluster = Cluster::start("array queues", 1, &[]);
+    let token = add_token(&cluster, "b", &["--queue", "b1", "--queue", "b2"]);
+    for (range, code) in [("1-3", 7), ("1-2", 0), ("1-2", 0)] {
+        let output = Command::new(raftq_binary())
+            .args(["submit", "--id", ID, "--array", range, "--queue", "b{index}", "--payload", "x"])
+            .envs([("RAFTQ_ADDRS", &cluster.addrs()), ("RAFTQ_TOKEN", &token)])
+            .env("XDG_CONFIG_HOME", cluster.settings())
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+}
+
+#[test]
+fn oversized_array_is_rejected_at_the_first_excess() {
+    let cluster = Cluster::start("array oversized", 1, &[]);
+    let line = format!("submit --array 1-100000 --env A={} -- true", "a".repeat(110_000));
+    assert_fails(&raftq(&cluster, &line), 1, "for its first");
+}
+
+#[test]
 fn invalid_array_submits_nothing() {
     let cluster = Cluster::start("array invalid", 1, &[]);
     for (line, reason) in [
         ("submit --array 1-100001 -- true", "at most 100000"),
+        ("submit --array 1-9%4 -- true", "admin"),
         ("submit --array 1-3 -- echo {line}", "unknown placeholder"),
         ("submit --array 1-3 --stdout {name} -- true", "placeholder"),
         ("submit --array 1-3 --csv - -- true", "cannot be used with"),
@@ -215,7 +254,10 @@ fn invalid_array_submits_nothing() {
         assert_fails(&raftq(&cluster, line), 2, reason);
     }
     let many = "a\n".repeat(100_001);
-    let inputs: [(&[u8], &str); 3] = [
+    let inputs: [(&[u8], &str); 6] = [
+        (b"a\0b\0", "without -print0"),
+        (b"./a\0./b\0", "without -print0"),
+        (b"caf\xe9\n", "rename the file"),
         (b"tea\ncaf\xe9\n", "line 2: it is not UTF-8"),
         (b"first\0second\0", "zero byte"),
         (many.as_bytes(), "at most 100000"),
