@@ -218,6 +218,10 @@ setup! {
     #[cfg_attr(feature = "server", schemars(skip))]
     array_digest: Option<u64> = None,
         payloads: true, cluster: true, level: PLACEMENT;
+    /// Without `lease`, raises a shorter default to this length. Requires level 10.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    lease_min_ms: Option<u64> = None,
+        payloads: true, cluster: true, level: ELEMENTS;
 }
 
 impl Setup {
@@ -292,7 +296,8 @@ impl Setup {
                 "final-codes: exit code {code} means success: remove it, or change ok-codes"
             ));
         }
-        if let Some(fault) = self.lease.and_then(Lease::fault) {
+        let lease_min = self.lease_min_ms.map(Lease::Fixed);
+        if let Some(fault) = self.lease.into_iter().chain(lease_min).find_map(Lease::fault) {
             return Some(fault);
         }
         if let Some(slots) = self.slots.filter(|slots| !(1..=SLOTS_MAX).contains(slots)) {

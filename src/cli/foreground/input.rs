@@ -25,6 +25,7 @@ pub(super) fn piped() -> Result<Option<Bytes>, Failure> {
             narrate("raftq: waiting for the end of stdin; if there is no input, add </dev/null");
         }
     });
+    let is_partly_read = rustix::fs::tell(io::stdin()).is_ok_and(|offset| offset > 0);
     let input = read_input(io::stdin().lock())
         .map_err(|error| Failure::usage(format!("cannot read stdin: {error}")))?;
     drop(reading);
@@ -34,6 +35,11 @@ pub(super) fn piped() -> Result<Option<Bytes>, Failure> {
             "stdin exceeds the limit of {limit} KiB; nothing was run"
         ))
         .hint("Put the input in a file that the command reads: raftq run -- sh -c 'CMD <FILE'"));
+    }
+    if is_partly_read && !input.is_empty() {
+        narrate(
+            "raftq: the command gets the rest of stdin; in a `while read` loop, add </dev/null",
+        );
     }
     Ok(Some(input).filter(|input| !input.is_empty()))
 }

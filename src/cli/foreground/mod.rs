@@ -22,9 +22,11 @@ use crate::cli::workers::{self, Need};
 use crate::collections::CollectExt;
 use crate::format::job_options::{ExitCodes, JobOptions};
 use crate::format::new_job;
-use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
+use crate::jobs::command_setup::{KILL_AFTER_MS_DEFAULT, Setup};
 use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Status};
+use crate::jobs::options::Options;
 use crate::types::{JobId, QueueName};
+use crate::wire::message::{Code, Submitted};
 use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT};
 
 // The exit codes of `timeout`, `env` and the shell, which commands rarely use themselves.
@@ -36,6 +38,10 @@ const EXIT_SIGNAL_BASE: u8 = 128;
 
 /// How long a cancelled command's last output may take, in addition to its `kill_after`.
 const LAST_OUTPUT_TIME: Duration = Duration::from_secs(5);
+
+/// The lease that outlasts an outage of 20 s, an election and the worker's return. A worker asks a
+/// command to stop up to half a lease early, so `kill_after` is added, up to the same amount.
+const LEASE_MS: u64 = 30_000;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,7 +56,7 @@ cancels the job.
 
 The exit code is the command's, or 128 plus the number of the signal that killed it. It is 124 \
 after a timeout, 126 if the command cannot start, and 127 if it does not exist. It is 125 if the \
-output is incomplete, if the job restarted after output was printed, or if it ended for another \
+output is incomplete, if a restart repeated or lost stdout, or if the job ended for another \
 reason. If the job is not accepted, the exit code is that of submit.";
 
 /// Options of `run`.
@@ -97,11 +103,9 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     let kill_after_ms = args.options.kill_after.map_or(KILL_AFTER_MS_DEFAULT, |pause| pause.0);
     let patience = Duration::from_millis(kill_after_ms).saturating_add(LAST_OUTPUT_TIME);
     let interrupt = Interrupt::watch(id, patience, session)?;
-    let submitted = session.submit(job).map_err(|failure| match failure.exit == Exit::Unknown {
-        true => {
-            failure.hint(format!("The job may run. To stop it: {} cancel {id}", session.program()))
-        }
-        false => failure,
+    let submitted = submit_leased(job, kill_after_ms, session).map_err(|failure| {
+        let hint = format!("The job may run. To stop it: {} cancel {id}", session.program());
+        if failure.exit == Exit::Unknown { failure.hint(hint) } else { failure }
     })?;
     if submitted.id != id {
         narrate(&format!("raftq: nothing was run: job {} has this unique key", submitted.id));
@@ -109,7 +113,8 @@ pub(super) fn run(args: &RunArgs, session: &Session, out: &mut Out) -> Result<u8
     }
     interrupt.note_accepted();
     workers::warn_unserved(&needs, deadline, session);
-    let streamed = Streaming::new(id, session, deadline, out).run().inspect_err(|_| {
+    let is_new = submitted.created || args.id.is_none();
+    let streamed = Streaming::new(id, is_new, session, deadline, out).run().inspect_err(|_| {
         cancel(id, session);
     });
     interrupt.exit_if_signalled();
@@ -145,6 +150,27 @@ fn job_of(args: &RunArgs, session: &Session) -> Result<NewJob, Failure> {
     Ok(NewJob { id, queue: args.queue.clone(), body, options })
 }
 
+/// Submits the job with a lower bound for its default lease, which can then still grow.
+fn submit_leased(job: NewJob, kill_after_ms: u64, session: &Session) -> Result<Submitted, Failure> {
+    let options = job.options.as_deref().unwrap_or(Options::NONE);
+    let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
+    if setup.lease.is_some() {
+        return session.submit(job);
+    }
+    let lease_min_ms = Some(LEASE_MS + kill_after_ms.min(LEASE_MS));
+    let setup = Setup { lease_min_ms, ..setup.clone() }.shared();
+    let options = Options::shared(Options { setup, ..options.clone() });
+    // A cluster below level 10 rejects the bound, and a job that was submitted to one lacks it.
+    let is_too_new = |failure: &Failure| {
+        let is_conflict = failure.message.contains(&Code::AlreadyExists.to_string());
+        failure.exit == Exit::Failure && (is_conflict || failure.message.contains("needs level"))
+    };
+    match session.submit(NewJob { options, ..job.clone() }) {
+        Err(failure) if is_too_new(&failure) => session.submit(job),
+        submitted => submitted,
+    }
+}
+
 /// Cancels the job. Returns whether it has certainly been cancelled or has finished.
 fn cancel(id: JobId, session: &Session) -> bool {
     let is_stopped = match session.cancel(&[id]) {
@@ -167,7 +193,7 @@ fn is_finished(id: JobId, session: &Session) -> bool {
 }
 
 /// Says what the exit code and the output cannot, and returns the exit code.
-fn conclude(Streamed { job, has_restarted, gap }: &Streamed, session: &Session) -> u8 {
+fn conclude(Streamed { job, stdout_fault, gap }: &Streamed, session: &Session) -> u8 {
     let (code, is_explained) = exit_of(job);
     if !is_explained {
         let why = job.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
@@ -178,11 +204,8 @@ fn conclude(Streamed { job, has_restarted, gap }: &Streamed, session: &Session) 
         whole_output::incomplete(job, why, session).report();
         return EXIT_OWN_FAILURE;
     }
-    if *has_restarted && code == 0 {
-        narrate(&format!(
-            "raftq: job {} has completed, but the output of more than one attempt was printed",
-            job.id
-        ));
+    if let Some(fault) = stdout_fault.filter(|_| code == 0) {
+        narrate(&format!("raftq: job {} has completed, but {fault}", job.id));
         return EXIT_OWN_FAILURE;
     }
     code

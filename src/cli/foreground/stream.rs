@@ -7,11 +7,14 @@ use crate::cli::foreground::{EXIT_TIMED_OUT, Stop};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::output::Out;
+use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::cli::whole_output::{self, CopyError, Next, Piece, Position};
-use crate::jobs::job::{JobView, Status};
-use crate::jobs::output_layout::Layout;
-use crate::types::JobId;
+use crate::jobs::checkpoints::CheckpointKind;
+use crate::jobs::job::{JobView, PAST_MAX, Status};
+use crate::jobs::output_layout::{Layout, Stream};
+use crate::types::{Fence, JobId};
+use crate::worker::emptied_files::is_stdout_emptied;
 
 /// While there is no output, the time between reads grows from the first of these values to the
 /// second. The job's end is seen at once regardless.
@@ -21,6 +24,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// On a terminal, a job that has not started after this long gets a notice.
 const PENDING_NOTICE_AFTER: Duration = Duration::from_secs(2);
 
+/// How the error of an assignment ends if its worker has returned it unused.
+const UNSTARTED: &str = "it had not started";
+
 /// The output of one job, across its attempts.
 pub(super) struct Streaming<'a> {
     id: JobId,
@@ -29,27 +35,64 @@ pub(super) struct Streaming<'a> {
     out: &'a mut Out,
     /// The next byte to print, once the job has started.
     position: Option<Position>,
-    /// The output of an earlier attempt was printed too.
-    has_restarted: bool,
+    /// Whether this process has submitted the job. Otherwise it starts with the latest attempt.
+    is_new: bool,
+    printed: Printed,
+    /// This attempt's output was read to its end at least once.
+    has_caught_up: bool,
+    /// An earlier attempt's stdout was printed.
+    is_repeated: bool,
+    /// An earlier attempt's output could not be read.
+    has_missed_output: bool,
     /// Why the last attempt's output is incomplete.
     gap: Option<String>,
+}
+
+/// What was printed so far, by all attempts.
+#[derive(Default)]
+struct Printed {
+    has_stdout: bool,
+    /// An attempt that resumed has emptied the `--stdout` file.
+    has_emptied_notice: bool,
+}
+
+impl Printed {
+    fn write(&mut self, stream: Stream, bytes: &[u8], out: &mut Out) -> Result<(), Failure> {
+        self.has_stdout |= stream == Stream::Stdout && !bytes.is_empty();
+        self.has_emptied_notice |= stream == Stream::Stderr && is_stdout_emptied(bytes);
+        whole_output::write(stream, bytes, out)
+    }
 }
 
 /// A finished job, and what is wrong with its printed output.
 pub(super) struct Streamed {
     pub(super) job: JobView,
-    pub(super) has_restarted: bool,
+    /// How a restart has damaged stdout.
+    pub(super) stdout_fault: Option<&'static str>,
     pub(super) gap: Option<String>,
 }
 
 impl<'a> Streaming<'a> {
     pub(super) fn new(
         id: JobId,
+        is_new: bool,
         session: &'a Session,
         deadline: Deadline,
         out: &'a mut Out,
     ) -> Self {
-        Self { id, session, deadline, out, position: None, has_restarted: false, gap: None }
+        Self {
+            id,
+            session,
+            deadline,
+            out,
+            position: None,
+            is_new,
+            printed: Printed::default(),
+            has_caught_up: false,
+            is_repeated: false,
+            has_missed_output: false,
+            gap: None,
+        }
     }
 
     /// Prints the job's output until it has finished.
@@ -58,12 +101,16 @@ impl<'a> Streaming<'a> {
         let (mut notice, mut pause) = (Deadline::after(notice), PAUSE_MIN);
         loop {
             let job = self.poll(pause)?;
-            if job.fence != self.position.map(|position| position.fence) {
-                self.begin_attempt(&job)?;
+            if let Some(fence) = job.fence.filter(|fence| *fence > self.fence()) {
+                // The response to a wait omits the earlier attempts.
+                let whole =
+                    self.session.get_within(self.id, self.deadline.left_at_most(REQUEST_TIME));
+                self.advance_to(fence, whole.as_ref().unwrap_or(&job))?;
             }
             if job.status.is_final() {
                 self.print_rest(&job)?;
-                return Ok(Streamed { job, has_restarted: self.has_restarted, gap: self.gap });
+                let stdout_fault = self.stdout_fault(&job);
+                return Ok(Streamed { job, stdout_fault, gap: self.gap });
             }
             if job.fence.is_none() && notice.has_passed() {
                 notice = Deadline::after(None);
@@ -95,16 +142,66 @@ impl<'a> Streaming<'a> {
         Err(Stop { failure, code: EXIT_TIMED_OUT })
     }
 
-    fn begin_attempt(&mut self, job: &JobView) -> Result<(), Failure> {
-        if let Some(Position { fence, offset: 1.., .. }) = self.position {
-            self.print_available()?;
-            self.has_restarted = true;
-            let past = job.past.iter().find(|past| past.fence == fence);
-            let why = past.map(|past| format!(" ({})", past.error)).unwrap_or_default();
-            narrate(&format!("raftq: job {} has restarted{why}; its output starts again", job.id));
+    /// Returns the fence of the attempt that is being printed, or 0 before the first.
+    fn fence(&self) -> Fence {
+        self.position.map_or(Fence(0), |position| position.fence)
+    }
+
+    /// Prints the attempts before `latest`, including those that came and went between two polls.
+    fn advance_to(&mut self, latest: Fence, job: &JobView) -> Result<(), Failure> {
+        let current = self.fence();
+        if self.position.is_some() {
+            self.end_attempt(job)?;
         }
-        (self.position, self.gap) = (job.fence.map(|fence| Position::start(job.id, fence)), None);
+        if self.is_new || self.position.is_some() {
+            if job.past.len() >= PAST_MAX && job.past.iter().all(|past| past.fence > current) {
+                self.has_missed_output = true;
+                narrate(&format!("raftq: job {} may have restarted more often than shown", job.id));
+            }
+            for past in job.past.iter().filter(|it| current < it.fence && it.fence < latest) {
+                self.begin_attempt(past.fence);
+                self.end_attempt(job)?;
+            }
+        }
+        self.begin_attempt(latest);
         Ok(())
+    }
+
+    fn begin_attempt(&mut self, fence: Fence) {
+        self.position = Some(Position::start(self.id, fence));
+        (self.gap, self.has_caught_up) = (None, false);
+    }
+
+    /// Prints the rest of an attempt that another has replaced, and mentions the restart.
+    fn end_attempt(&mut self, job: &JobView) -> Result<(), Failure> {
+        let past = job.past.iter().find(|past| past.fence == self.fence());
+        if past.is_some_and(|past| past.error.ends_with(UNSTARTED)) {
+            return Ok(());
+        }
+        self.print_available()?;
+        self.is_repeated = self.printed.has_stdout;
+        self.has_missed_output |= !self.has_caught_up || self.gap.is_some();
+        let why = past.map(|past| format!(" ({})", past.error)).unwrap_or_default();
+        let has_output = self.position.is_some_and(|position| position.offset > 0);
+        let effect = if has_output { "; its output starts again" } else { "" };
+        narrate(&format!("raftq: job {} has restarted{why}{effect}", job.id));
+        Ok(())
+    }
+
+    /// Missing output matters only with a cursor. Any other attempt prints it again.
+    fn stdout_fault(&self, job: &JobView) -> Option<&'static str> {
+        if self.is_repeated {
+            return Some("the stdout of more than one attempt was printed");
+        }
+        let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
+        let fault = match setup.is_some_and(|setup| setup.stdout_path.is_some()) {
+            true => self.printed.has_emptied_notice.then_some("its --stdout file was emptied"),
+            false => self.has_missed_output.then_some("an earlier attempt's output is missing"),
+        };
+        fault.filter(|_| match ReadArgs::default().record(self.id, true, self.session) {
+            Ok(record) => record.checkpoints.iter().any(|it| it.kind == CheckpointKind::Cursor),
+            Err(_) => true,
+        })
     }
 
     /// Prints what can be read now, and returns whether there was anything. A failed read is left
@@ -114,6 +211,9 @@ impl<'a> Streaming<'a> {
         while let Some(position) = self.position.as_mut().filter(|_| !self.deadline.has_passed()) {
             let limit = self.deadline.left_at_most(REQUEST_TIME);
             let Ok(piece) = position.read_within(limit, self.session) else { break };
+            self.has_caught_up |= piece.dropped == 0
+                && matches!(piece.next, Next::Later | Next::End)
+                && (piece.bytes.is_empty() || piece.layout.is_some());
             let Piece { dropped, bytes, layout: Some(layout), next } = &piece else { break };
             if bytes.is_empty() {
                 break;
@@ -138,7 +238,7 @@ impl<'a> Streaming<'a> {
             return self.print(&job.layout, &job.output);
         }
         let write = |stream, bytes: &[u8]| {
-            whole_output::write(stream, bytes, self.out).and_then(|()| self.out.flush())
+            self.printed.write(stream, bytes, self.out).and_then(|()| self.out.flush())
         };
         match whole_output::copy(job, &mut position, self.session, write) {
             Ok(()) => Ok(()),
@@ -152,7 +252,7 @@ impl<'a> Streaming<'a> {
 
     fn print(&mut self, layout: &Layout, bytes: &[u8]) -> Result<(), Failure> {
         for (span, bytes) in layout.split(bytes) {
-            whole_output::write(span.shown_on(), bytes, self.out)?;
+            self.printed.write(span.shown_on(), bytes, self.out)?;
         }
         self.out.flush()
     }

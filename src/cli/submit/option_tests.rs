@@ -98,8 +98,9 @@ fn each_option_alone_is_printed_copied_described_and_counted() {
     let grammar = Flags::command();
     let mut untested: BTreeSet<_> =
         grammar.get_arguments().filter_map(|it| it.get_long()).collect();
-    // Only `submit --array` sets the options of an array.
-    untested.extend(Setup::TABLE.iter().map(|row| row.0).filter(|it| !it.starts_with("array_")));
+    // Only `submit --array` sets the options of an array, and only `run` the shortest lease.
+    let has_flag = |name: &&str| !name.starts_with("array_") && *name != "lease_min_ms";
+    untested.extend(Setup::TABLE.iter().map(|row| row.0).filter(has_flag));
     for line in SAMPLES {
         let (required, own) = line.rsplit_once("--").unwrap();
         let flag = own.split(' ').next().unwrap();

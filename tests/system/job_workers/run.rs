@@ -211,16 +211,122 @@ fn zero_retries_make_75_an_ordinary_exit_code() {
 #[test]
 fn restart_after_output_is_not_a_success() {
     let mut cluster = Cluster::start("run restart", 3, &[]);
-    let mut run =
-        Shell::run(&cluster, "", "echo $RAFTQ_ATTEMPT; [ $RAFTQ_ATTEMPT = 2 ] || sleep 600");
+    let mut run = Shell::run(
+        &cluster,
+        "--lease 3s",
+        "echo $RAFTQ_ATTEMPT; [ $RAFTQ_ATTEMPT = 2 ] || sleep 600",
+    );
     run.wait_for("1\n");
     cluster.kill(runner(&cluster, ID, 1));
     let (code, [stdout, stderr]) = (run.code(), run.texts());
     assert_eq!((code, stdout.as_str()), (125, "1\n2\n"), "{stderr}");
     assert!(stderr.contains("has restarted"), "{stderr}");
-    let silent =
-        "raftq run --retries 1 --backoff 0s -- sh -c '[ $RAFTQ_ATTEMPT = 2 ] && echo done'";
-    assert_eq!(bash(&cluster, silent), (0, "done\n".into(), String::new()));
+}
+
+#[test]
+fn every_restart_is_mentioned_and_only_damaged_stdout_is_a_failure() {
+    let cluster = Cluster::start("run retries", 1, &[]);
+    let cursor = "raftq cursor n $RAFTQ_ATTEMPT";
+    for (options, each_attempt, expected, stdout) in [
+        ("", ":", 0, "done\n"),
+        ("", "echo flaky >&2", 0, "done\n"),
+        ("", cursor, 0, "done\n"),
+        ("", "echo part", 125, "part\npart\npart\ndone\n"),
+        ("--stdout f", "echo part; echo flaky >&2", 0, ""),
+        ("--stdout f", "raftq step s -- echo part", 0, ""),
+        ("--stdout f{attempt}", &format!("echo part; {cursor}"), 0, ""),
+        ("--stderr f", &format!("echo flaky >&2; {cursor}"), 0, "done\n"),
+        ("--stdout f", &format!("echo part; {cursor}"), 125, ""),
+    ] {
+        let script = format!("{each_attempt}; [ $RAFTQ_ATTEMPT = 3 ] && echo done");
+        let line = format!("raftq run --retries 2 --backoff 0s {options} -- sh -c '{script}'");
+        let (code, printed, stderr) = bash(&cluster, &line);
+        let restarts = stderr.matches("has restarted").count();
+        assert_eq!((code, printed.as_str(), restarts), (expected, stdout, 2), "{line}: {stderr}");
+    }
+    let failing = "raftq run --retries 1 --backoff 0s -- sh -c 'echo part; exit 3'";
+    assert_eq!(bash(&cluster, failing).0, 3);
+}
+
+#[test]
+fn lease_outlasts_an_outage_unless_another_is_chosen() {
+    let cluster = Cluster::start("run lease", 1, &[]);
+    let lease_ms = |options: &str| {
+        let line = format!("raftq run {options} -- sh -c 'raftq get --json $RAFTQ_JOB_ID'");
+        let job: serde_json::Value = serde_json::from_str(&bash(&cluster, &line).1).unwrap();
+        job["attempt_lease"]["lease_ms"].as_u64().unwrap()
+    };
+    let options = ["", "--kill-after 1h", "--lease 4s", "--at-most-once"];
+    assert_eq!(options.map(lease_ms), [35_000, 60_000, 4000, 300_000]);
+    for (default, expected) in [("3s", 35_000), ("10m", 600_000)] {
+        cluster.ok(&["cluster", "limits", "--lease", default]);
+        assert_eq!(lease_ms(""), expected);
+    }
+}
+
+#[test]
+fn workers_choice_of_gpus_wins_over_inherited_variables_only() {
+    let cluster = cluster("run gpus", 1);
+    let start = |name: &str, flags: &[&str], env: &[(&str, &str)]| {
+        let args = [&["worker", "--commands", "--name", name, "--tag", name], flags].concat();
+        Process::start(&cluster, name, &args, env)
+    };
+    let _workers = [
+        start("free", &[], &[("CUDA_DEVICE_ORDER", "PCI_BUS_ID")]),
+        start("confined", &[], &[("CUDA_VISIBLE_DEVICES", "2,3")]),
+        start("amd", &["--command-env", "ROCR_VISIBLE_DEVICES=1"], &[]),
+        start("granting", &["--resource", "gpu=4,"], &[]),
+    ];
+    let caller = "CUDA_VISIBLE_DEVICES=0 ROCR_VISIBLE_DEVICES=7 CUDA_DEVICE_ORDER=FASTEST_FIRST";
+    let script = "echo ${CUDA_VISIBLE_DEVICES-no}/${ROCR_VISIBLE_DEVICES-no}/\
+                  ${CUDA_DEVICE_ORDER-no}$(env | grep INHERITED_[C]UDA)";
+    for (options, expected) in [
+        ("free", "0/7/FASTEST_FIRST"),
+        ("confined", "2,3/no/no"),
+        ("confined --env CUDA_VISIBLE_DEVICES", "0/no/no"),
+        ("amd", "no/1/no"),
+        ("granting", "/no/PCI_BUS_ID"),
+        ("granting --need gpu=1", "4/no/PCI_BUS_ID"),
+        ("granting --need gpu=1 --env ROCR_VISIBLE_DEVICES=7", "4/7/PCI_BUS_ID"),
+    ] {
+        let line = format!("{caller} raftq run --tag {options} -- sh -c '{script}'");
+        let (_, stdout, stderr) = bash(&cluster, &line);
+        assert_eq!(stdout.trim(), expected, "{options}: {stderr}");
+    }
+}
+
+#[test]
+fn interrupted_array_resumes_from_another_login() {
+    let cluster = Cluster::start("run array resume", 1, &[]);
+    fs::write(home(&cluster).join("queues"), "early\n".repeat(299) + "late\n").unwrap();
+    let submit = |variables: &str, rest: &str| {
+        let flags = format!("--id {ID} --tag absent --each-line queues --queue {{line}}");
+        bash(&cluster, &format!("{variables} raftq submit {flags} {rest}"))
+    };
+    cluster.ok(&["queue", "drain", "late"]);
+    assert_ne!(submit("SSH_TTY=/dev/pts/1", "--here --env A=1 -- true").0, 0);
+    cluster.ok(&["queue", "resume", "late"]);
+    for other in [
+        "--here --env A=1 -- false",
+        "--here --env A=2 -- true",
+        "--here -- true",
+        "--here --chdir / --env A=1 -- true",
+        "--chdir . --env A=1 -- true",
+    ] {
+        let (code, _, stderr) = submit("SSH_TTY=/dev/pts/1", other);
+        assert!(code == 1 && stderr.contains("different content"), "{other}: {stderr}");
+    }
+    let (code, _, stderr) = submit("SSH_TTY=/dev/pts/2 TMUX=x", "--here --env A=1 -- true");
+    assert!(code == 0 && stderr.contains("values of SSH_TTY, TMUX"), "{stderr}");
+    assert_eq!(cluster.json(&["get", ID])["members"]["submitted"], 300);
+}
+
+#[test]
+fn read_loop_is_told_why_it_stops() {
+    let cluster = Cluster::start("run loop", 1, &[]);
+    let (_, _, stderr) = bash(&cluster, "seq 2 >list; while read n; do $R true; done <list");
+    assert!(stderr.contains("add </dev/null"), "{stderr}");
+    assert_eq!(bash(&cluster, "$R cat <list"), (0, "1\n2\n".into(), String::new()));
 }
 
 #[test]

@@ -72,13 +72,16 @@ impl Machine {
     /// Returns the lease that a running job should have at this age, if that is longer than its
     /// current lease.
     pub(crate) fn longer_lease_ms(&self, job: &Job, age_ms: u64) -> Option<u64> {
-        let asked = job.options().setup.as_ref().and_then(|setup| setup.lease);
+        let setup = job.options().setup.as_ref();
+        let asked = setup.and_then(|setup| setup.lease);
+        let min_ms = setup.and_then(|setup| setup.lease_min_ms).filter(|_| asked.is_none());
         let wanted_ms = match asked.unwrap_or(self.default_lease()) {
             Lease::Auto if job.options().is_at_most_once() && self.level >= Level::PLACEMENT => {
                 AUTO_AT_MOST_ONCE_MS
             }
             lease @ (Lease::Auto | Lease::Fixed(_)) => lease.length_ms(age_ms),
         };
+        let wanted_ms = wanted_ms.max(min_ms.unwrap_or_default());
         (wanted_ms > self.leases.get(job.id).map_or(LEASE_MS_MIN, |it| it.lease_ms))
             .then_some(wanted_ms)
     }

@@ -4,6 +4,7 @@ use crate::jobs::command::{Command, Outcome, Registration};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{EXIT_TRY_LATER, Serves, Status, Verdict};
 use crate::jobs::lease::{ForgetOutcome, Lease, ProcessClaim, ProcessId};
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Options;
 use crate::jobs::resources::{Resources, Selection};
@@ -105,6 +106,30 @@ fn at_most_once_job_starts_with_the_longest_automatic_lease_from_level_9() {
             );
         }
     }
+}
+
+#[test]
+fn shortest_lease_raises_only_a_shorter_default() {
+    let mut rig = Rig::restoring(Level::ELEMENTS);
+    register(&mut rig, 1, Some(1), &[]);
+    let cases = [
+        (Lease::Auto, None, Some(MINUTE_MS)),
+        (Lease::SHORTEST, None, Some(MINUTE_MS)),
+        (Lease::Fixed(9 * MINUTE_MS), None, Some(9 * MINUTE_MS)),
+        (Lease::Auto, Some(Lease::SHORTEST), None),
+    ];
+    for (number, (default, lease, lease_ms)) in (1..).zip(cases) {
+        rig.apply(Command::ChangeLimits(LimitsChange {
+            lease: Some(default),
+            ..LimitsChange::default()
+        }));
+        let setup = Setup { lease, lease_min_ms: Some(MINUTE_MS), ..Setup::default() }.shared();
+        rig.submit(command_with(number, Options { setup, ..Options::default() }));
+        rig.assign_one(number, "w", 1);
+        assert_eq!(rig.machine.lease_of(id(number)).map(|it| it.lease_ms), lease_ms, "{number}");
+    }
+    let grown_ms = rig.machine.longer_lease_ms(rig.machine.job(id(1)).unwrap(), 5 * MINUTE_MS);
+    assert_eq!(grown_ms, Some(5 * MINUTE_MS));
 }
 
 #[test]

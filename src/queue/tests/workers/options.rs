@@ -116,6 +116,7 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
         "stderr_path" => setup.stderr_path = Some("{id}.err".into()),
         "stdin" => setup.stdin = Some("input".into()),
         "lease" => (setup.lease, granted.lease_ms) = (Some(Lease::Fixed(9000)), Some(9000)),
+        "lease_min_ms" => (setup.lease_min_ms, granted.lease_ms) = (Some(8000), Some(8000)),
         "at_most_once" => {
             (setup.at_most_once, granted.at_most_once) = (true, true);
             granted.lease_ms = Some(300_000);
