@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::cli::arrays;
 use crate::cli::support::checkpoints;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
@@ -94,7 +95,13 @@ pub(crate) fn show_record(
         out.line(&format!("{:<24}  attempt {attempt}: {}", "warning", plain(&notice)))?;
     }
     checkpoints::show(&record.checkpoints, out)?;
-    out.flush().map(|()| Exit::Ok)
+    out.flush()?;
+    // The summary lists the elements as they are now.
+    if when == "now" {
+        arrays::summarize(job, session);
+    }
+    arrays::advice::point_to_elements(job, session);
+    Ok(Exit::Ok)
 }
 
 /// Returns what the logs say about output files that were emptied by attempts that resumed.

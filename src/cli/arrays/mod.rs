@@ -127,12 +127,6 @@ pub(super) fn summarize(job: &JobView, session: &Session) {
     advice::suggest_retry(job, session);
 }
 
-/// Follows the description of an array with its progress, and says where its elements are.
-pub(super) fn describe(job: &JobView, session: &Session) {
-    summarize(job, session);
-    advice::point_to_elements(job, session);
-}
-
 /// Lists an array's first failed elements. A failed read only shortens the summary, because the
 /// counts are the result.
 fn failed_elements(id: JobId, session: &Session) -> Vec<JobView> {

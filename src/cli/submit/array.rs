@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::cli::jobs::{self, WaitArgs};
-use crate::cli::submit::array_args::{ArrayArgs, INDEX, rejected};
+use crate::cli::submit::array_args::{ArrayArgs, rejected};
 use crate::cli::submit::batch::{CHUNK_BYTES_MAX, NEEDS_SHOWN_MAX, payload_template};
 use crate::cli::submit::local_options::resolve;
 use crate::cli::submit::output_files::OutputFiles;
@@ -27,7 +27,7 @@ use crate::format::metadata::MetaEntry;
 use crate::format::variable::INHERITED_PREFIX;
 use crate::format::{new_job, times};
 use crate::jobs::command_setup::Setup;
-use crate::jobs::dependencies::array::element_id;
+use crate::jobs::dependencies::array::{INDEX, element_id};
 use crate::jobs::job::{Body, JobView, NewJob};
 use crate::jobs::options::Options;
 use crate::queue::digest::Fold;

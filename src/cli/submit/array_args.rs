@@ -11,8 +11,7 @@ use crate::cli::support::exit::Failure;
 use crate::cli::support::text_stream::TextStream;
 use crate::jobs::dependencies::array::ELEMENTS_MAX;
 
-/// The placeholder and the metadata entry for an element's index.
-pub(in crate::cli) const INDEX: &str = "index";
+/// The placeholder for an element's line. That for its index has the name of the metadata entry.
 pub(super) const LINE: &str = "line";
 
 /// Maximum total size of the lines of `--each-line`, which are held in memory.

@@ -1,6 +1,6 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
-use crate::cli::submit::array_args::{INDEX, LINE};
+use crate::cli::submit::array_args::LINE;
 use crate::cli::submit::payload_template::PayloadTemplate;
 use crate::cli::submit::placement::Placement;
 use crate::cli::submit::word::{Word, columns, has_placeholder};
@@ -8,6 +8,7 @@ use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
 use crate::format::variable::Variable;
+use crate::jobs::dependencies::array::INDEX;
 
 /// The arguments of `submit --csv` that may contain placeholders.
 pub(in crate::cli) type Pattern<'a> = (&'a JobOptions, &'a Placement);

@@ -1,7 +1,8 @@
 //! Parses and fills the `{column}` placeholders in one word of a template.
 
-use crate::cli::submit::array_args::{INDEX, LINE};
+use crate::cli::submit::array_args::LINE;
 use crate::format::display::plain;
+use crate::jobs::dependencies::array::INDEX;
 
 /// Maximum columns listed in an error.
 const NAMED_MAX: usize = 20;
