@@ -324,17 +324,29 @@ impl Options {
     }
 
     /// Returns whether any option is set that is not part of a job's identity: the metadata, the
-    /// cron, or the order of the prerequisites.
+    /// cron, the order of the prerequisites, or the bound that `run` adds to the lease.
     #[cfg(feature = "server")]
     pub(crate) fn has_annotations(&self) -> bool {
-        !self.meta.is_empty() || self.cron.is_some() || !self.after.order().is_empty()
+        !self.meta.is_empty()
+            || self.cron.is_some()
+            || !self.after.order().is_empty()
+            || self.lease_min_ms().is_some()
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn lease_min_ms(&self) -> Option<u64> {
+        self.setup.as_ref()?.lease_min_ms
     }
 
     /// Returns the options that identify a job. See [`Options::has_annotations`].
     #[cfg(feature = "server")]
     pub(crate) fn without_annotations(&self) -> Self {
         let after = JobIds::new(self.after.as_slice().iter().copied());
-        Self { meta: Metadata::NONE, cron: None, after, ..self.clone() }
+        let setup = match self.setup.as_deref().filter(|setup| setup.lease_min_ms.is_some()) {
+            Some(setup) => Setup { lease_min_ms: None, ..setup.clone() }.shared(),
+            None => self.setup.clone(),
+        };
+        Self { meta: Metadata::NONE, cron: None, after, setup, ..self.clone() }
     }
 
     /// Returns an encoding that identifies these options. It is empty for the default.

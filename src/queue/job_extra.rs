@@ -309,6 +309,9 @@ pub(in crate::queue) fn fold_annotations(options: &Options, fold: &mut Fold) {
         fold.bytes(cron.name.as_str().as_bytes()).millis(cron.slot_ms);
         fold.id(&cron.failed_job.unwrap_or_default().0);
     }
+    if let Some(lease_ms) = options.lease_min_ms() {
+        fold.u8(b'l').u64(lease_ms);
+    }
 }
 
 /// Returns the extra weight of a new job's options.

@@ -43,7 +43,8 @@ _SECRET_TEXT = re.compile(
     r"|sharedaccesssignature|[?&]key|[?&]sig|-signature)="
     r"|hooks\.(slack|zapier)\.com/|webhook\.office\.com/|discord(app)?\.com/api/webhooks/"
     # A URL with a password, or with a user that is likely a token.
-    r"|://[^/ :]*:[^/ ]*@|(https|nats|tls|rediss?)://[^/ ]*@|://[a-z0-9]{20,}@"
+    r"|://[^/ :]*:[^/ ]*@|https://[^/ ]*@|://[a-z0-9]{20,}@"
+    r"|(nats|tls|rediss?)://(?!default@[^/ @]*(/| |$))[^/ ]*@"
     # If a password has a slash, its start looks like a port, but is no number.
     r"|://(?![^/ ]*@)(?!\[)[^/ ,:]*:[0-9]*[^/ ,0-9][^/ ]*/[^ ]*@"
 )
@@ -52,7 +53,10 @@ _SECRET_KEY = re.compile(
     r'(password|passwd|secret|api_?key|access_?key|authorization|[".]token|access_?token'
     r'|(api|auth|refresh)_token|\.extraheader)"[:=]"(?!")'
 )
-_LOGIN = re.compile(r"(?:[^:]*=)?(?!(?:mailto|npm|sip|xmpp):)[a-z0-9_.-]+:(.+)@([^@]*)", re.DOTALL)
+_LOGIN = re.compile(r"([^:]*=)?(?!(?:mailto|npm|sip|xmpp):)[a-z0-9_.-]+:(.+)@([^@]*)", re.DOTALL)
+_HOST_WITH_PORT = re.compile(r"[^:/]*:[0-9]+(/.*)?", re.DOTALL)
+_CONNECTION_PART = re.compile(r"PROXY|DB|DATABASE|URL|URI|CONN", re.IGNORECASE)
+_SWITCH = re.compile(r"[0-9]{0,2}|true|false|yes|no|on|off")
 _TOKEN_PREFIX = re.compile(
     r"AIza|AKIA|ASIA|eyJhbGci|gh[pos]_|github_pat_|glpat-|hf_|rq_|sk-|sk_live_|xox[bp]-"
 )
@@ -108,9 +112,7 @@ def _is_withheld(name: str, value: str, given: Mapping[str, str]) -> bool:
 def is_secret(name: str, value: str) -> bool:
     name, text = name.upper(), value.lower()
     words = (word.rstrip("0123456789") for word in name.split("_"))
-    is_named = _SECRET_PART.search(name) or any(
-        _SECRET_WORD.fullmatch(word) and not _HARMLESS_WORD.fullmatch(word) for word in words
-    )
+    is_named = _SECRET_PART.search(name) or any(_is_secret_word(word, text) for word in words)
     # `SSH_AUTH_SOCK` and `TLS_KEY_FILE` only say where a secret is.
     if value and is_named and not (value.startswith("/") and os.path.exists(value)):
         return True
@@ -118,15 +120,21 @@ def is_secret(name: str, value: str) -> bool:
         (len(value) >= _TOKEN_CHARS_MIN and _TOKEN_PREFIX.match(value))
         or _SECRET_TEXT.search(text)
         or _SECRET_KEY.search(re.sub(r"[ \t\n\\]", "", text).replace("'", '"'))
-        or any(_is_login(word, name.endswith("PROXY")) for word in text.split(" "))
+        or any(_is_login(word, name) for word in text.split(" "))
     )
 
 
-def _is_login(word: str, is_proxy: bool) -> bool:
-    """Recognizes `user:password@host`, but not `image:tag@sha256:...` or a list of paths."""
+def _is_secret_word(word: str, text: str) -> bool:
+    is_switch = word != "PASS" and word.endswith("PASS") and _SWITCH.fullmatch(text)
+    return bool(_SECRET_WORD.fullmatch(word)) and not (_HARMLESS_WORD.fullmatch(word) or is_switch)
+
+
+def _is_login(word: str, name: str) -> bool:
+    """Recognizes `user:password@host`, if the host has a port or the name suggests a connection."""
     found = _LOGIN.fullmatch(word)
-    if not found:
+    if not found or found[2].endswith(":"):
         return False
-    password, host = found.groups()
-    is_host = (is_proxy or any(mark in host for mark in ".:/(")) and not host.startswith("sha256:")
-    return is_host and ("/" not in password or "(" in host)
+    flag, password, host = found.groups("")
+    is_host = _HOST_WITH_PORT.fullmatch(host) or _CONNECTION_PART.search(f"{name} {flag}")
+    is_login = bool(is_host) and not host.startswith("sha256:") and "/" not in password
+    return is_login or host.startswith(("tcp(", "unix("))

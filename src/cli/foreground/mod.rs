@@ -26,7 +26,7 @@ use crate::jobs::command_setup::{KILL_AFTER_MS_DEFAULT, Setup};
 use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Status};
 use crate::jobs::options::Options;
 use crate::types::{JobId, QueueName};
-use crate::wire::message::{Code, Submitted};
+use crate::wire::message::Submitted;
 use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT};
 
 // The exit codes of `timeout`, `env` and the shell, which commands rarely use themselves.
@@ -160,10 +160,9 @@ fn submit_leased(job: NewJob, kill_after_ms: u64, session: &Session) -> Result<S
     let lease_min_ms = Some(LEASE_MS + kill_after_ms.min(LEASE_MS));
     let setup = Setup { lease_min_ms, ..setup.clone() }.shared();
     let options = Options::shared(Options { setup, ..options.clone() });
-    // A cluster below level 10 rejects the bound, and a job that was submitted to one lacks it.
+    // A cluster below level 10 rejects the bound.
     let is_too_new = |failure: &Failure| {
-        let is_conflict = failure.message.contains(&Code::AlreadyExists.to_string());
-        failure.exit == Exit::Failure && (is_conflict || failure.message.contains("needs level"))
+        failure.exit == Exit::Failure && failure.message.contains("needs level")
     };
     match session.submit(NewJob { options, ..job.clone() }) {
         Err(failure) if is_too_new(&failure) => session.submit(job),

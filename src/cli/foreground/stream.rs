@@ -13,6 +13,7 @@ use crate::cli::whole_output::{self, CopyError, Next, Piece, Position};
 use crate::jobs::checkpoints::CheckpointKind;
 use crate::jobs::job::{JobView, PAST_MAX, Status};
 use crate::jobs::output_layout::{Layout, Stream};
+use crate::queue::apply::retries::UNSTARTED;
 use crate::types::{Fence, JobId};
 use crate::worker::emptied_files::is_stdout_emptied;
 
@@ -23,9 +24,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// On a terminal, a job that has not started after this long gets a notice.
 const PENDING_NOTICE_AFTER: Duration = Duration::from_secs(2);
-
-/// How the error of an assignment ends if its worker has returned it unused.
-const UNSTARTED: &str = "it had not started";
 
 /// The output of one job, across its attempts.
 pub(super) struct Streaming<'a> {
@@ -38,12 +36,14 @@ pub(super) struct Streaming<'a> {
     /// Whether this process has submitted the job. Otherwise it starts with the latest attempt.
     is_new: bool,
     printed: Printed,
-    /// This attempt's output was read to its end at least once.
+    /// A read has reached the end of what the attempt had written.
     has_caught_up: bool,
     /// An earlier attempt's stdout was printed.
     is_repeated: bool,
-    /// An earlier attempt's output could not be read.
+    /// The end of an earlier attempt's output could not be read.
     has_missed_output: bool,
+    /// Anything of an earlier attempt was printed.
+    has_earlier_output: bool,
     /// Why the last attempt's output is incomplete.
     gap: Option<String>,
 }
@@ -91,6 +91,7 @@ impl<'a> Streaming<'a> {
             has_caught_up: false,
             is_repeated: false,
             has_missed_output: false,
+            has_earlier_output: false,
             gap: None,
         }
     }
@@ -169,7 +170,7 @@ impl<'a> Streaming<'a> {
 
     fn begin_attempt(&mut self, fence: Fence) {
         self.position = Some(Position::start(self.id, fence));
-        (self.gap, self.has_caught_up) = (None, false);
+        self.gap = None;
     }
 
     /// Prints the rest of an attempt that another has replaced, and mentions the restart.
@@ -178,30 +179,43 @@ impl<'a> Streaming<'a> {
         if past.is_some_and(|past| past.error.ends_with(UNSTARTED)) {
             return Ok(());
         }
+        self.has_caught_up = false;
         self.print_available()?;
         self.is_repeated = self.printed.has_stdout;
         self.has_missed_output |= !self.has_caught_up || self.gap.is_some();
         let why = past.map(|past| format!(" ({})", past.error)).unwrap_or_default();
         let has_output = self.position.is_some_and(|position| position.offset > 0);
+        self.has_earlier_output |= has_output;
         let effect = if has_output { "; its output starts again" } else { "" };
         narrate(&format!("raftq: job {} has restarted{why}{effect}", job.id));
         Ok(())
     }
 
-    /// Missing output matters only with a cursor. Any other attempt prints it again.
+    /// Returns how a restart has damaged stdout. Output that is gone matters only with a cursor or
+    /// a step, because any other attempt prints it again.
     fn stdout_fault(&self, job: &JobView) -> Option<&'static str> {
         if self.is_repeated {
             return Some("the stdout of more than one attempt was printed");
         }
         let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
-        let fault = match setup.is_some_and(|setup| setup.stdout_path.is_some()) {
+        let has_file = setup.is_some_and(|setup| setup.stdout_path.is_some());
+        let fault = match has_file {
             true => self.printed.has_emptied_notice.then_some("its --stdout file was emptied"),
-            false => self.has_missed_output.then_some("an earlier attempt's output is missing"),
+            false => self.has_missed_output.then_some("an earlier attempt's output may be missing"),
+        }?;
+        let Ok(record) = ReadArgs::default().record(self.id, true, self.session) else {
+            return Some(fault);
         };
-        fault.filter(|_| match ReadArgs::default().record(self.id, true, self.session) {
-            Ok(record) => record.checkpoints.iter().any(|it| it.kind == CheckpointKind::Cursor),
-            Err(_) => true,
-        })
+        if record.checkpoints.is_empty() {
+            return None;
+        }
+        // Most steps print their saved output again, and most silent commands have lost nothing.
+        let has_cursor = record.checkpoints.iter().any(|it| it.kind == CheckpointKind::Cursor);
+        if self.has_earlier_output || has_file && has_cursor {
+            return Some(fault);
+        }
+        narrate(&format!("raftq: job {} has resumed, and {fault}", self.id));
+        None
     }
 
     /// Prints what can be read now, and returns whether there was anything. A failed read is left

@@ -90,6 +90,9 @@ const SECRET_KEYS: [&str; 16] = [
 /// In these URLs, a user without a password is usually a token.
 const TOKEN_SCHEMES: [&str; 5] = ["https", "nats", "tls", "redis", "rediss"];
 
+/// A name with one of these probably describes a connection.
+const CONNECTION_PARTS: [&str; 6] = ["PROXY", "DB", "DATABASE", "URL", "URI", "CONN"];
+
 /// These look like the user in `user:password@host`.
 const ADDRESS_SCHEMES: [&str; 4] = ["mailto", "npm", "sip", "xmpp"];
 
@@ -157,8 +160,8 @@ fn group_of(name: &str) -> Option<&'static str> {
 
 fn is_secret(name: &str, value: &str) -> bool {
     let name = name.to_ascii_uppercase();
-    let is_named =
-        name.split('_').any(is_secret_word) || SECRET_PARTS.iter().any(|part| name.contains(part));
+    let is_named = name.split('_').any(|word| is_secret_word(word, value))
+        || SECRET_PARTS.iter().any(|part| name.contains(part));
     // `SSH_AUTH_SOCK` and `TLS_KEY_FILE` only say where a secret is.
     let is_path = || value.starts_with('/') && Path::new(value).exists();
     let text = value.to_ascii_lowercase();
@@ -166,16 +169,25 @@ fn is_secret(name: &str, value: &str) -> bool {
         || SECRET_TEXTS.iter().any(|part| text.contains(part))
         || has_secret_key(&text)
         || text.match_indices("://").any(|(at, _)| is_url_with_secret(text.split_at(at)))
-        || text.split(' ').any(|word| is_login(word, name.ends_with("PROXY")))
+        || text.split(' ').any(|word| is_login(word, &name))
         || value.len() >= TOKEN_BYTES_MIN && TOKEN_PREFIXES.iter().any(|it| value.starts_with(it))
 }
 
-fn is_secret_word(word: &str) -> bool {
+fn is_secret_word(word: &str, value: &str) -> bool {
     let word = word.trim_end_matches(|it: char| it.is_ascii_digit());
     let is_harmless = HARMLESS_WORDS.split(' ').any(|it| it == word)
-        || HARMLESS_ENDINGS.iter().any(|end| word.ends_with(end));
+        || HARMLESS_ENDINGS.iter().any(|end| word.ends_with(end))
+        || word != "PASS" && word.ends_with("PASS") && is_switch(value);
     SECRET_WORDS.contains(&word)
         || !is_harmless && SECRET_ENDINGS.iter().any(|end| word.ends_with(end))
+}
+
+/// Returns whether a value turns something on or off, or is a small count.
+fn is_switch(value: &str) -> bool {
+    value.len() <= 2 && value.bytes().all(|byte| byte.is_ascii_digit())
+        || ["true", "false", "yes", "no", "on", "off"]
+            .iter()
+            .any(|it| value.eq_ignore_ascii_case(it))
 }
 
 /// Finds `"password": "x"` and `'a.password'='x'`, also with escaped quotes.
@@ -195,9 +207,10 @@ fn is_url_with_secret((before, rest): (&str, &str)) -> bool {
     let (authority, path) = url.split_once('/').unwrap_or((url, ""));
     if let Some((user, _)) = authority.rsplit_once('@') {
         let is_token = user.len() >= TOKEN_BYTES_MIN && user.chars().all(char::is_alphanumeric);
+        let is_redis_user = user == "default" && !before.ends_with("https");
         return user.contains(':')
             || is_token
-            || TOKEN_SCHEMES.iter().any(|it| before.ends_with(it));
+            || !is_redis_user && TOKEN_SCHEMES.iter().any(|it| before.ends_with(it));
     }
     // If a password has a slash, its start looks like a port, but is no number.
     let first_host = authority.split(',').next().unwrap_or_default();
@@ -205,16 +218,23 @@ fn is_url_with_secret((before, rest): (&str, &str)) -> bool {
     path.contains('@') && port.is_some_and(|(_, it)| !it.bytes().all(|it| it.is_ascii_digit()))
 }
 
-/// Recognizes `user:password@host`, but not `image:tag@sha256:...` or a list of paths.
-fn is_login(word: &str, is_proxy: bool) -> bool {
+/// Recognizes `user:password@host`. Lists of modules, mail addresses and time zones have that form
+/// too, so the host needs a port, or the name must suggest a connection.
+fn is_login(word: &str, name: &str) -> bool {
     let Some((login, host)) = word.rsplit_once('@') else { return false };
     let Some((user, password)) = login.split_once(':') else { return false };
-    let user = user.rsplit('=').next().unwrap_or_default();
+    let (flag, user) = user.rsplit_once('=').unwrap_or(("", user));
     let is_user = !user.is_empty()
         && user.chars().all(|it| it.is_ascii_alphanumeric() || "_.-".contains(it))
         && !ADDRESS_SCHEMES.contains(&user);
-    let is_host = (is_proxy || host.contains(['.', ':', '/', '('])) && !host.starts_with("sha256:");
-    is_user && is_host && !password.is_empty() && (!password.contains('/') || host.contains('('))
+    let is_socket = host.starts_with("tcp(") || host.starts_with("unix(");
+    let port = host.split('/').next().and_then(|it| it.split_once(':')).map_or("", |it| it.1);
+    let has_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+    let context = format!("{name} {flag}").to_ascii_uppercase();
+    let is_host = (has_port || CONNECTION_PARTS.iter().any(|part| context.contains(part)))
+        && !host.starts_with("sha256:");
+    let is_password = !password.is_empty() && !password.ends_with(':');
+    is_user && is_password && (is_socket || is_host && !password.contains('/'))
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ mod queue_rules;
 pub(crate) mod resources;
 pub(super) mod results;
 mod retention;
-pub(super) mod retries;
+pub(crate) mod retries;
 mod retry_ordering;
 pub(crate) mod stopping_attempts;
 pub(crate) mod timeouts;

@@ -25,7 +25,7 @@ const JITTER_PART: u64 = 4;
 pub(in crate::queue) const RELEASED_PREFIX: &str = "given back";
 
 /// How the error of an attempt ends if its worker did not start it.
-pub(in crate::queue) const UNSTARTED: &str = "it had not started";
+pub(crate) const UNSTARTED: &str = "it had not started";
 
 /// A release counts as an interruption only if the job has run for at least this long.
 pub(in crate::queue) const INTERRUPTION_MS_MIN: u64 = 1000;

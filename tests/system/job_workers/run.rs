@@ -234,6 +234,7 @@ fn every_restart_is_mentioned_and_only_damaged_stdout_is_a_failure() {
         ("", "echo part", 125, "part\npart\npart\ndone\n"),
         ("--stdout f", "echo part; echo flaky >&2", 0, ""),
         ("--stdout f", "raftq step s -- echo part", 0, ""),
+        ("--stdout f", "raftq step s --stream -- echo part; echo flaky >&2", 125, ""),
         ("--stdout f{attempt}", &format!("echo part; {cursor}"), 0, ""),
         ("--stderr f", &format!("echo flaky >&2; {cursor}"), 0, "done\n"),
         ("--stdout f", &format!("echo part; {cursor}"), 125, ""),
@@ -262,6 +263,15 @@ fn lease_outlasts_an_outage_unless_another_is_chosen() {
         cluster.ok(&["cluster", "limits", "--lease", default]);
         assert_eq!(lease_ms(""), expected);
     }
+}
+
+#[test]
+fn lease_of_run_is_not_part_of_its_identity() {
+    let cluster = Cluster::start("run identity", 1, &[]);
+    let job = format!("--id {ID} --retries 1 -- echo once");
+    let line = format!("raftq run {job} && raftq submit --here {job} && raftq run {job}");
+    let (code, stdout, stderr) = bash(&cluster, &format!("{line} && :"));
+    assert_eq!((code, stdout), (0, format!("once\n{ID}\nonce\n")), "{stderr}");
 }
 
 #[test]
