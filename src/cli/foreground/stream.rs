@@ -10,7 +10,7 @@ use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::cli::whole_output::{self, CopyError, Next, Piece, Position};
-use crate::jobs::checkpoints::CheckpointKind;
+use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::job::{JobView, PAST_MAX, Status};
 use crate::jobs::output_layout::{Layout, Stream};
 use crate::queue::apply::retries::UNSTARTED;
@@ -206,10 +206,13 @@ impl<'a> Streaming<'a> {
         let Ok(record) = ReadArgs::default().record(self.id, true, self.session) else {
             return Some(fault);
         };
-        if record.checkpoints.is_empty() {
+        // A step prints its saved output again. With `--stream`, it has saved none.
+        let is_printed_again =
+            |it: &Checkpoint| it.kind == CheckpointKind::Step && !it.value.is_empty();
+        if record.checkpoints.iter().all(is_printed_again) {
             return None;
         }
-        // Most steps print their saved output again, and most silent commands have lost nothing.
+        // A command that has been silent has probably lost nothing.
         let has_cursor = record.checkpoints.iter().any(|it| it.kind == CheckpointKind::Cursor);
         if self.has_earlier_output || has_file && has_cursor {
             return Some(fault);
