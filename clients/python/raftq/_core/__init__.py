@@ -11,6 +11,7 @@ from . import (
     _client,
     _command_line,
     _connection,
+    _dial,
     _frames,
     _heartbeats,
     _pool,
@@ -21,6 +22,7 @@ from ._base import *  # noqa: F403
 from ._client import *  # noqa: F403
 from ._command_line import *  # noqa: F403
 from ._connection import *  # noqa: F403
+from ._dial import *  # noqa: F403
 from ._frames import *  # noqa: F403
 from ._frames import _check_at_most_once as _check_at_most_once
 from ._frames import _checked_kill_after as _checked_kill_after
@@ -40,6 +42,7 @@ from ._worker import _StopSignals as _StopSignals
 _MODULES = (
     _base,
     _frames,
+    _dial,
     _connection,
     _pool,
     _client,

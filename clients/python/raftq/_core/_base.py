@@ -61,7 +61,8 @@ import time
 import traceback
 import weakref
 import zlib
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple, TypeVar, Union
+from typing import (
+    Any, Callable, Dict, Generator, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple, TypeVar, Union)
 
 import msgpack
 
@@ -102,7 +103,7 @@ HELLO, WELCOME, REJECT, NODES, REFUSED = 0x01, 0x02, 0x03, 0x04, 0x80
 SUBMIT_JOB, SUBMIT_BATCH, GET_JOB, LIST_JOBS, WAIT_JOBS = 0x11, 0x12, 0x13, 0x14, 0x15
 CANCEL_JOBS, LIST_WORKERS, GET_CLUSTER_STATUS, WHY_JOB = 0x16, 0x17, 0x18, 0x35
 LIST_QUEUES, CHANGE_QUEUE, RETRY_JOBS, PURGE_JOBS = 0x1b, 0x1c, 0x1d, 0x1e
-READ_OUTPUT = 0x36
+READ_OUTPUT, _READ_FULL_OUTPUT, _PING = 0x36, 0x64, 0x10
 REGISTER_WORKER, HEARTBEAT, RESERVE, BATCH_UPDATE_JOB_STATUS, RELEASE_JOBS = 0x20, 0x21, 0x22, 0x24, 0x25
 ADD_CRON, CHANGE_CRON, LIST_CRONS, REPORT_PROGRESS, READ_INPUTS = 0x30, 0x31, 0x32, 0x34, 0x2f
 CLOSE_BATCH, CHECK_NEEDS = 0x26, 0x63
@@ -112,6 +113,7 @@ RUN_NOW, CHANGE_GROUP_RULES, LIST_GROUPS = 0x28, 0x3d, 0x3e
 CHANGES = {SUBMIT_JOB, SUBMIT_BATCH, CANCEL_JOBS, CHANGE_QUEUE, RETRY_JOBS, PURGE_JOBS, REGISTER_WORKER,
            BATCH_UPDATE_JOB_STATUS, RELEASE_JOBS, CLOSE_BATCH, RUN_NOW, CHANGE_GROUP_RULES, ADD_CRON, CHANGE_CRON,
            RUN_STAGED, RESTART_JOBS}  # without STAGE_JOBS, which changes no job, and WRITE_CHECKPOINT, whose caller repeats it
+_UNREPEATABLE = {RETRY_JOBS, RESTART_JOBS, RUN_NOW}  # done twice, they are not the same as done once (§9)
 _WORKER_KINDS = {REGISTER_WORKER, HEARTBEAT, RESERVE, BATCH_UPDATE_JOB_STATUS, RELEASE_JOBS, WRITE_CHECKPOINT, SERVE_OUTPUT}
 ANSWER = 0x80  # the bit that makes a request's kind its answer's, except for _SHARED_ANSWERS
 UPDATED = 0xa3  # which answers BATCH_UPDATE_JOB_STATUS
@@ -119,7 +121,8 @@ _SHARED_ANSWERS = {BATCH_UPDATE_JOB_STATUS: UPDATED, RUN_NOW: RETRY_JOBS | ANSWE
                    CHANGE_GROUP_RULES: CHANGE_QUEUE | ANSWER, RUN_STAGED: STAGE_JOBS | ANSWER,
                    RESTART_JOBS: RETRY_JOBS | ANSWER, WRITE_CHECKPOINT: READ_CHECKPOINTS | ANSWER}
 _KIND_LEVELS = {RUN_NOW: 7, CHANGE_GROUP_RULES: 7, LIST_GROUPS: 7, READ_INPUTS: 7, STAGE_JOBS: 8, RUN_STAGED: 8,
-                CHECK_NEEDS: 8, READ_CHECKPOINTS: 8, WRITE_CHECKPOINT: 8, RESTART_JOBS: 8, GET_WORKFLOW: 8, SERVE_OUTPUT: 8}
+                CHECK_NEEDS: 8, READ_CHECKPOINTS: 8, WRITE_CHECKPOINT: 8, RESTART_JOBS: 8, GET_WORKFLOW: 8, SERVE_OUTPUT: 8,
+                _READ_FULL_OUTPUT: 8}
 _BULK_ACTIONS = {CANCEL_JOBS: "cancel", RETRY_JOBS: "retry", RUN_NOW: "run_now", PURGE_JOBS: "purge",
                  RESTART_JOBS: "restart"}
 _LEVEL_NEEDED_MAX = max(*OPTION_LEVELS.values(), *_KIND_LEVELS.values())  # `level_of` must not exceed it
@@ -135,6 +138,13 @@ TRY_SECONDS = 6.0  # an answer takes 5.5 s at most, plus wait_ms (§9)
 OUTPUT_SECONDS = 2.0  # how much longer than its wait_ms the node that runs a job may take for its output (§11)
 ECHO_SECONDS = 0.05  # two stop signals within this time count as one: GNU timeout sends two
 CONNECT_SECONDS = 3.0  # to connect and shake hands with one node
+_DIAL_SECONDS = 0.2  # while an address is silent, the next one is dialed too after this long (§13)
+_LOOKUP_SECONDS = 0.05  # how long a lookup may take before the name's previous addresses are used
+_NAMES_MAX, _TARGETS_MAX = 1_024, 16  # names whose addresses a process remembers, and addresses of one name
+_PING_SECONDS, _BROKEN_SECONDS = 0.5, 2.0  # of silence, until a PING is sent and until the connection is given up (§13)
+_PINGED_BYTES_MAX = 16_384  # on a slow link, a PING would wait behind a larger request
+_SLOW_BYTES_PER_SECOND = 32_768  # the time in which a frame moves at least this fast does not count towards a timeout
+_UNSENT_BYTES_MAX = 131_072  # in the kernel's buffer of a connection
 SETTLE_SECONDS = 50.0  # an id may be forgotten a minute after its job's end (§16): no submit is repeated later
 WAIT_SLICE_MS = 10_000  # of one WAIT_JOBS; longer waits ask again
 WAIT_ROUND_MS = 2_000  # between two checks of several jobs: a queue may purge a finished job after 5 s (§11)
@@ -155,7 +165,8 @@ TIMEOUT_SLACK_SECONDS = 0.005  # a socket keeps a timeout that is off by this mu
 # A worker's times and bounds (§12)
 LEASE_SECONDS = 2.5  # of an incarnation and its ordinary attempts, from sending an answered heartbeat; the leader waits 3 s
 HEARTBEAT_SECONDS, WORKER_PAUSE_MAX = 1.0, 1.0
-HEDGE_SECONDS = 0.25  # a heartbeat that is unanswered this long is also sent through another node
+HEDGE_SECONDS = 0.25  # a heartbeat that is unanswered this long is also sent to every node
+_FORWARD_SECONDS = 0.5  # after this much longer, followers are asked to forward it
 RESERVE_MS = 5_000  # of one look for jobs: so long one at a node that stands still may go on for nothing, and 6 s more
 REPORTS_MAX = 64  # ends of attempts in one frame, which are 1 MiB then; what is beyond waits for the next
 REPORTS_FIRST_SECONDS = 6.0  # how long reports go before a registration, which would make their jobs wait again

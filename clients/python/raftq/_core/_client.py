@@ -6,6 +6,7 @@ import contextlib
 import math
 import os
 import random
+import socket
 import threading
 import time
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Tuple, Union
@@ -24,7 +25,8 @@ from ._base import (
     UNAUTHENTICATED, UNAVAILABLE, WAIT_JOBS, WAIT_JOBS_MAX, WAIT_ROUND_MS, WAIT_SLICE_MS, WHY_JOB, WORKER_PAUSE_MAX,
     CHECK_NEEDS, NEEDS_CHECKS_MAX, NEEDS_SECONDS, NEEDS_WAIT_SECONDS, WARNING_SECONDS,
     GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS,
-    _BULK_ACTIONS, _BadCredentials, _TlsFailed, _WORKER_KINDS, clock, log)
+    POLL_SECONDS, _BULK_ACTIONS, _BadCredentials, _DIAL_SECONDS, _READ_FULL_OUTPUT, _TlsFailed, _UNREPEATABLE,
+    _WORKER_KINDS, clock, log)
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
     _needs_body, new_job_id, parts_of, submit_body, wait_body, with_streams)
@@ -82,7 +84,7 @@ class _Faults:
     def __init__(self, is_worker: bool) -> None:
         self.is_worker = is_worker  # a worker retries indefinitely, so only its log can tell what is wrong
         self.failed: Dict[str, RaftqError] = {}  # the latest failure of each address
-        self.causes: Dict[str, str] = {}  # TLS failures and rejections, which outlast a later timeout
+        self.causes: Dict[str, str] = {}  # failed lookups, TLS failures and rejections, which outlast a later timeout
         self.token, self.denied_at = "", 0.0  # the token that was rejected, and since when
 
     def add(self, address: str, error: Exception) -> None:
@@ -90,7 +92,7 @@ class _Faults:
         if is_denied and (not self.denied() or self.token != _token.latest()):
             self.failed = {at: why for at, why in self.failed.items() if why.code != UNAUTHENTICATED}
             self.token, self.denied_at = _token.latest(), time.monotonic()
-        if isinstance(error, (_TlsFailed, Rejected)):
+        if isinstance(error, (_TlsFailed, Rejected, socket.gaierror)):
             self.causes[address] = f"{address}: {error}"
         if self.is_worker and (is_denied or isinstance(error, (_TlsFailed, _BadCredentials))):
             _warn(address, f"cannot connect to {address}: {error}")
@@ -116,7 +118,7 @@ class _Faults:
         return self.failed[denied[0]] if is_likely and age >= ELECTION_SECONDS else None
 
     def explain(self, last: RaftqError) -> RaftqError:
-        """The error of a call that ran out of time, with the TLS failures and rejections that it met."""
+        """The error of a call that ran out of time, with the `causes` that it met."""
         by_reason = {cause.partition(": ")[2]: cause for cause in self.causes.values()}
         causes = [cause for reason, cause in by_reason.items() if reason not in last.args[0]]
         last.args = ("; ".join([*causes, last.args[0]]),)
@@ -160,7 +162,7 @@ class _NeedsChecker:
 
 class Client:
     """A client. `seeds`: some nodes, as a list or as "HOST:PORT,HOST:PORT"; `timeout`: seconds of a request over all
-    its tries; `token`: replaces the token of the environment.
+    its tries, apart from the time in which a slow link is transferring it; `token`: replaces the environment's token.
 
     Threads can share a client, and a forked child can use its parent's. Each process opens at most `max_connections`
     to each node; further requests wait in order of arrival. Long polls (`wait`, `output`) leave a quarter of the
@@ -344,6 +346,7 @@ class Client:
         there is. Bytes that were dropped, and a job that waits or moves, are told to the logger `raftq`."""
         fence: Optional[int] = None
         node: Optional[str] = None  # that runs it
+        lost: Optional[str] = None  # a node that did not respond
         start, over, told, heard = 0, False, False, 0
         while True:
             body: Map = {"id": job_id, "wait_ms": WAIT_SLICE_MS if follow and told else 0}
@@ -351,12 +354,15 @@ class Client:
             began, position = time.monotonic(), (fence, over)
             if node is None:
                 answer = self.call(READ_OUTPUT, body)
+                if answer["source"] == "elsewhere" and answer["addr"] == lost:
+                    relayed = self._read_relayed(job_id, answer, start if answer.get("fence") == fence else 0, follow)
+                    answer, lost = relayed or answer, relayed and lost
             else:
                 try:
                     answer = self._read_output_at(node, body)
                 except (OSError, RaftqError) as error:
                     log.warning("job %s: lost %s: %s", job_id.hex(), node, error)
-                    node = None
+                    node, lost = None, node
                     time.sleep(PAUSE_FIRST)
                     continue
             source, data = answer["source"], answer.get("bytes", b"")
@@ -379,13 +385,25 @@ class Client:
             if body["wait_ms"] and not data and source != "elsewhere" and position == (fence, over):
                 time.sleep(max(0.0, began + PAUSE_FIRST - time.monotonic()))  # do not spin on early responses
 
+    def _read_relayed(self, job_id: bytes, located: Map, start: int, follow: bool) -> Optional[Map]:
+        """Like READ_OUTPUT, through any node. None if the cluster is below level 8, or cannot reach that node either."""
+        try:
+            body = {"id": job_id, "fence": located.get("fence"), "from": start}
+            full = self.call(_READ_FULL_OUTPUT, body, min(self.timeout, TRY_SECONDS))
+        except RaftqError:
+            return None
+        if follow and not full["bytes"]:
+            time.sleep(POLL_SECONDS)  # the request does not wait
+        return {**full, "source": "live", "over": not full["bytes"] and not full.get("running")}
+
     def _read_output_at(self, node: str, body: Map) -> Map:
         """One READ_OUTPUT at the node that runs a job."""
         def read(lease: _Lease) -> Map:
             sent = lease.acquire(body, time.monotonic() + self.timeout)
             try:
                 deadline = time.monotonic() + OUTPUT_SECONDS + sent["wait_ms"] / 1000
-                return self._try(lease.connections, node, READ_OUTPUT, sent, deadline)
+                return self._request(self._connection(lease.connections, node, READ_OUTPUT, deadline), READ_OUTPUT, sent,
+                                     deadline)
             except (OSError, RaftqError):
                 if node in lease.connections:
                     lease.connections.pop(node).socket.close()
@@ -655,7 +673,7 @@ class Client:
         faults: Optional[_Faults] = None  # created at the first failure
         unreached = ""  # says that the leader cannot be reached, while followers name it and do not forward
         last: Optional[RaftqError] = None
-        address = ""
+        address, stagger, is_redirected = "", _DIAL_SECONDS, False
         sent: Optional[Map] = None  # the body to send, while the lease is held
         while now < deadline:
             try:
@@ -666,13 +684,20 @@ class Client:
             connections = lease.connections
             address = address or self._leader or random.choice(self._reachable(connections, faults))
             began = time.monotonic()
-            lease._pool.local.try_began = clock()  # the property would cost a `getpid`
             detour = _detours.get(self.cluster)
             if detour:
                 detour.probe()
             try:
-                reply = self._try(connections, address, kind, {**sent, "forward": True} if detour else sent,
-                                  min(deadline, began + one_try + sent.get("wait_ms", 0) / 1000))
+                # Any node will do, unless a follower has just named the leader.
+                connection = self._connection(connections, address, kind, deadline, faults,
+                                              None if is_redirected else stagger)
+                if connection.address != address:  # it may only be farther away than the node that won
+                    self._forget_leader(address)
+                    address, stagger = connection.address, 2 * stagger
+                is_redirected = False
+                lease._pool.local.try_began = clock()  # the property would cost a `getpid`
+                reply = self._request(connection, kind, {**sent, "forward": True} if detour else sent,
+                                      min(deadline, time.monotonic() + one_try + sent.get("wait_ms", 0) / 1000))
                 if detour:
                     detour.via = address
                 self._leader = address
@@ -696,6 +721,7 @@ class Client:
                         address = leader if detour else address  # an older follower does not forward
                     else:
                         address, unreached = leader, ""
+                    is_redirected = True
                 elif error.code == NOT_LEADER:
                     hops, address = 0, self._next(connections, address, faults)
                 elif error.unknown or error.code in (UNAVAILABLE, DEADLINE_EXCEEDED):
@@ -708,10 +734,12 @@ class Client:
                 delay = max(delay, error.retry_after or 0.0)
             except (OSError, Rejected) as error:
                 faults, delay = faults or _Faults(kind in _WORKER_KINDS), random.uniform(0.5, 1.0) * pause
-                connection, maybe = connections.pop(address, None), False
-                if connection:
+                broken, maybe, is_redirected = connections.pop(address, None), False, False
+                if broken:
                     maybe = kind in CHANGES  # some of the request may have left
-                    connection.socket.close()
+                    broken.socket.close()
+                    if isinstance(error, socket.timeout):
+                        lease._pool.silent_since = began
                 else:
                     faults.add(address, error)
                 if isinstance(error, Rejected) and not error.is_final():
@@ -730,10 +758,15 @@ class Client:
                 is_named = named.get("addr") == address and follower in connections
                 self._forget_leader(address)
                 address = follower if is_named else self._next(connections, address, faults)
+            except BaseException:  # the caller's own timeout may always come before this client's
+                if time.monotonic() - began >= _DIAL_SECONDS:
+                    lease._pool.silent_since = began
+                self._forget_leader(address)
+                raise
             if maybe and not unknown and kind in (SUBMIT_JOB, SUBMIT_BATCH):
                 deadline = min(deadline, began + SETTLE_SECONDS)
             unknown = unknown or maybe
-            if maybe and kind in (RETRY_JOBS, RESTART_JOBS, RUN_NOW):  # done twice it is not the same as done once (§11)
+            if maybe and kind in _UNREPEATABLE:
                 break
             is_full = last.code == RESOURCE_EXHAUSTED
             longest = WORKER_PAUSE_MAX if kind in _WORKER_KINDS else PAUSE_MAX
@@ -762,8 +795,11 @@ class Client:
         last.job_ids = [job["id"] for job in body.get("jobs", ())]
         raise last
 
-    def _try(self, connections: _Connections, address: str, kind: int, body: Map, deadline: float) -> Map:
-        """One try at one node, on the connection that is kept."""
+    def _connection(self, connections: _Connections, address: str, kind: int, deadline: float,
+                    faults: Optional[_Faults] = None, stagger: Optional[float] = None) -> Connection:
+        """The connection to a node, which is kept. With `stagger`, a new one may lead to another node."""
+        if address in connections and connections[address]._used_at < self.__pool.silent_since:
+            connections.pop(address).socket.close()
         if kind in CHANGES and address in connections and connections[address]._is_closed_by_node():
             # Writing to it would make the outcome unknown, although the request cannot arrive.
             closed = connections.pop(address)
@@ -779,14 +815,20 @@ class Client:
             # A follower is waiting to forward, so the first attempt to reach the leader is short.
             is_first = named and named.get("addr") == address and time.monotonic() - since < CONFIRM_SECONDS
             patience = CONFIRM_SECONDS if is_first else CONNECT_SECONDS
+            nodes = self._reachable(connections, faults) if stagger else []
+            at = nodes.index(address) if address in nodes else len(nodes)
             connection = Connection(address, min(deadline, time.monotonic() + patience), self.cluster,
-                                    token=self._own_token)
+                                    token=self._own_token, others=nodes[at + 1:] + nodes[:at],
+                                    stagger=stagger or _DIAL_SECONDS)
+            address = connection.address
             met = connection.welcome["cluster"]
             if self.cluster == NO_CLUSTER:
                 self.cluster = met
             elif met not in (NO_CLUSTER, self.cluster):  # nothing is asked there (§8)
                 connection.socket.close()
                 raise Rejected(f"{address} belongs to another cluster", FAILED_PRECONDITION, "FAILED_PRECONDITION")
+            if address in connections:
+                connections[address].socket.close()
             connections[address] = connection
             if any(node["addr"] == address for node in connection.welcome["nodes"]):
                 self._advertised = [address]
@@ -794,6 +836,10 @@ class Client:
         if named and named.get("addr") == address and named["id"] == connection.welcome["node"]:
             self._named = None
             _detours.pop(self.cluster, None)
+        return connection
+
+    def _request(self, connection: Connection, kind: int, body: Map, deadline: float) -> Map:
+        """One try at one node."""
         try:
             return connection.request(kind, body, deadline)
         finally:

@@ -5,57 +5,72 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import selectors
 import socket
 import ssl
 import time
-from typing import Optional, Tuple
+from typing import Iterator, Optional, Sequence, Tuple
 
 from ._base import (
     ANSWER, BODY_BYTES_MAX, CONNECT_SECONDS, ConnectionFailed, HEADER_BYTES, HELLO, IGNORABLE, Map, NODES, PAUSE_FIRST,
     PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected, TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME,
-    _KIND_LEVELS, _LEVEL_NEEDED_MAX, _SHARED_ANSWERS)
-from ._frames import _prove, _tls_failure, _token, connect, decode_frame, encode_frame, hello_body, is_here, level_of
+    _BROKEN_SECONDS, _DIAL_SECONDS, _KIND_LEVELS, _LEVEL_NEEDED_MAX, _PING, _PINGED_BYTES_MAX, _PING_SECONDS,
+    _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
+from ._frames import _prove, _tls_failure, _token, decode_frame, encode_frame, hello_body, is_here, level_of
+from ._dial import _Dialer, _Wait, _host_and_port
 
 
 # --- one connection (§5 to §9) --------------------------------------------------------------------------------------
-class Connection:
-    """A connection to one node, after its handshake; one request at a time."""
+_PING_CORR = 0xFFFF_FFFF  # no request has it
 
-    def __init__(self, address: str, deadline: float, cluster: bytes, job_token: str = "", token: str = "") -> None:
-        host, _, port = address.rpartition(":")
-        self.limit, self.corr = BODY_BYTES_MAX, 0
+
+class Connection:
+    """A connection to one node, after its handshake; one request at a time. If `address` is silent for `stagger`
+    seconds, the node may be one of `others`."""
+
+    def __init__(self, address: str, deadline: float, cluster: bytes, job_token: str = "", token: str = "",
+                 others: Sequence[str] = (), stagger: float = _DIAL_SECONDS) -> None:
+        self.address, self.limit, self.corr = address, BODY_BYTES_MAX, 0
         self.listed: Optional[Map] = None  # the last NODES, until the client takes it
         self._is_mid_request = False  # stays set if an exception interrupts a request
         self._unread = b""  # received and not yet decoded
+        self._overtime = 0.0  # what slow transfers have added to the deadline of the current request
         self.token: str = job_token or token or _token.current()
         try:
             if job_token:  # its node is on this host, where plain text is accepted
-                self.socket = socket.create_connection((host.strip("[]"), int(port)), CONNECT_SECONDS)
+                with contextlib.ExitStack() as on_error:
+                    plain = on_error.enter_context(socket.create_connection(_host_and_port(address), CONNECT_SECONDS))
+                    list(self._greet(plain, deadline, cluster, True))
+                    on_error.pop_all()
             else:
-                self.socket = connect(host.strip("[]"), int(port), deadline)
+                dialer = _Dialer(address, others, lambda each: self._greet(each, deadline, cluster, False))
+                self.address, self.socket = dialer.run(deadline, stagger)
         except OSError as error:
             raise _tls_failure(error) or error
+        self._used_at = time.monotonic()  # when it was opened, or its last request was sent
         self._readable = select.poll() if hasattr(select, "poll") else None  # Windows has none
         if self._readable:
             self._readable.register(self.socket, select.POLLIN)
         self._is_plain_descriptor = os.name == "posix" and not isinstance(self.socket, ssl.SSLSocket)
-        try:
-            # In plain text, others on the way to another machine could read it.
-            is_safe = job_token or isinstance(self.socket, ssl.SSLSocket) or is_here(self.socket)
-            hello = hello_body(cluster, self.token if is_safe else "")
-            with _prove(self.socket):
-                # A node that rejects the client certificate sends an alert and closes: only the read says why.
-                with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-                    self._write(PREAMBLE + encode_frame(HELLO, 0, hello), deadline)
-                if self._read(len(PREAMBLE), deadline) != PREAMBLE:
-                    raise ConnectionFailed("the server at this address is not raftq")
-                kind, _flags, _corr, self.welcome = self._read_frame(deadline)
-            if kind != WELCOME or self.welcome.get("version") != 1:
-                raise ConnectionFailed("invalid handshake response: expected WELCOME or REJECT")
-            self.limit = self.welcome.get("frame_bytes_max") or BODY_BYTES_MAX
-        except (OSError, RaftqError) as error:
-            self.socket.close()
-            raise isinstance(error, OSError) and _tls_failure(error) or error
+
+    def _greet(self, candidate: socket.socket, deadline: float, cluster: bytes, is_safe: bool) -> Iterator[_Wait]:
+        """Sends HELLO, yields until the node responds, and reads WELCOME."""
+        # In plain text, others on the way to another machine could read the token.
+        is_safe = is_safe or isinstance(candidate, ssl.SSLSocket) or is_here(candidate)
+        hello = hello_body(cluster, self.token if is_safe else "")
+        with _prove(candidate):
+            candidate.settimeout(max(0.001, deadline - time.monotonic()))
+            # A node that rejects the client certificate sends an alert and closes: only the read says why.
+            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+                candidate.sendall(PREAMBLE + encode_frame(HELLO, 0, hello))
+            yield candidate, selectors.EVENT_READ, "the handshake"
+            self.socket, self._unread = candidate, b""
+            if self._read(len(PREAMBLE), deadline) != PREAMBLE:
+                raise ConnectionFailed("the server at this address is not raftq")
+            kind, _flags, _corr, self.welcome = self._read_frame(deadline)
+        if kind != WELCOME or self.welcome.get("version") != 1:
+            raise ConnectionFailed("invalid handshake response: expected WELCOME or REJECT")
+        self.limit = self.welcome.get("frame_bytes_max") or BODY_BYTES_MAX
 
     def request(self, kind: int, body: Map, deadline: float) -> Map:
         """Sends a request and returns the body of its reply; Refused if it was refused."""
@@ -63,17 +78,21 @@ class Connection:
         if known < _LEVEL_NEEDED_MAX and (needed := _KIND_LEVELS.get(kind) or level_of(body)) > known:
             text = f"this node runs an older raftq: it supports up to level {known}, but this needs level {needed}"
             raise Refused.from_map({"code": 9, "name": "FAILED_PRECONDITION", "message": text})
-        self.corr = self.corr % 0xFFFF_FFFF + 1
+        self.corr = self.corr % (_PING_CORR - 1) + 1
         data = encode_frame(kind, self.corr, body)
         if len(data) - HEADER_BYTES > self.limit:
             raise ValueError(f"the request exceeds this node's size limit ({self.limit} bytes)")
-        self._is_mid_request = True
+        self._is_mid_request, self._overtime, self._used_at = True, 0.0, time.monotonic()
         try:
             self._write(data, deadline)
         except OSError:
             self._read_last_words()
             raise
+        # A request that cannot be repeated elsewhere gains nothing from giving up early.
+        may_ping = len(data) <= _PINGED_BYTES_MAX and kind not in _UNREPEATABLE
         while True:
+            if may_ping and not self._unread:
+                self._await_frame(deadline)
             answer, flags, corr, reply = self._read_frame(deadline)
             if corr != self.corr or flags & IGNORABLE:
                 continue  # an answer nobody waits for any more (§9), or what may be skipped (§6)
@@ -83,6 +102,17 @@ class Connection:
             if answer != _SHARED_ANSWERS.get(kind, kind | ANSWER):
                 raise ConnectionFailed(f"unexpected response of kind {answer:#04x} to a request of kind {kind:#04x}")
             return reply
+
+    def _await_frame(self, deadline: float) -> None:
+        """Receives the start of a frame. A healthy node answers PING at once, however long a request takes (§13)."""
+        ping_at = time.monotonic() + _PING_SECONDS
+        try:
+            self._unread = self._receive(min(deadline, ping_at))
+        except socket.timeout:
+            if not ping_at - 2 * TIMEOUT_SLACK_SECONDS <= time.monotonic() < deadline:
+                raise
+            self._write(encode_frame(_PING, _PING_CORR, {}), deadline)
+            self._unread = self._receive(min(deadline, time.monotonic() + _BROKEN_SECONDS - _PING_SECONDS))
 
     def _is_closed_by_node(self) -> bool:
         """Whether the node closed this connection while it was idle. Does not block."""
@@ -121,7 +151,7 @@ class Connection:
         return kind, flags, corr, body
 
     def _set_timeout(self, deadline: float) -> None:
-        left, current = deadline - time.monotonic(), self.socket.gettimeout()
+        left, current = deadline + self._overtime - time.monotonic(), self.socket.gettimeout()
         if not current or abs(current - left) > TIMEOUT_SLACK_SECONDS:
             self.socket.settimeout(max(0.001, left))
 
@@ -132,9 +162,24 @@ class Connection:
                 data = data[os.write(self.socket.fileno(), data):]
             except BlockingIOError:
                 pass
-        if data:
+        rest = data and memoryview(data)
+        while rest:
+            began = time.monotonic()
             self._set_timeout(deadline)
-            self.socket.sendall(data)
+            count = self.socket.send(rest)
+            self._note_progress(count, began)
+            rest = rest[count:]
+
+    def _receive(self, deadline: float) -> bytes:
+        self._set_timeout(deadline)
+        part = self.socket.recv(UNREAD_BYTES_MAX)
+        if not part:
+            raise ConnectionFailed("the connection ended")
+        return part
+
+    def _note_progress(self, count: int, began: float) -> None:
+        """Extends the deadline, because another try would send the whole frame again, and just as slowly."""
+        self._overtime += min(time.monotonic() - began, count / _SLOW_BYTES_PER_SECOND)
 
     def _read(self, count: int, deadline: float) -> bytes:
         """Reads ahead, so that one system call receives a header with its body."""
@@ -142,10 +187,9 @@ class Connection:
         if len(data) < count:
             parts, size = [data], len(data)
             while size < count:
-                self._set_timeout(deadline)
-                part = self.socket.recv(UNREAD_BYTES_MAX)
-                if not part:
-                    raise ConnectionFailed("the connection ended")
+                began = time.monotonic()
+                part = self._receive(deadline)
+                self._note_progress(len(part), began)
                 parts.append(part)
                 size += len(part)
             data = b"".join(parts)

@@ -9,12 +9,10 @@ import logging
 import math
 import os
 import re
-import selectors
 import socket
 import ssl
 import struct
 import sys
-import threading
 import time
 import traceback
 import zlib
@@ -240,64 +238,6 @@ def encryption() -> Optional[ssl.SSLContext]:
             error.strerror = f"{path}: {error.strerror}"
         raise
     return context
-
-
-# OpenSSL takes process-wide locks while it loads certificates or shakes hands. A child that is forked meanwhile would
-# deadlock on them, so a fork waits for this lock. It is never held while waiting for the network.
-_openssl_lock = threading.RLock()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_openssl_lock.acquire, after_in_parent=_openssl_lock.release,
-                        after_in_child=_openssl_lock.release)
-
-
-def _shake_hands(context: ssl.SSLContext, plain: socket.socket, deadline: float) -> ssl.SSLSocket:
-    """Performs the TLS handshake in steps that do not block. Closes the socket if it fails."""
-    with _openssl_lock:
-        encrypted = context.wrap_socket(plain, do_handshake_on_connect=False)
-    try:
-        encrypted.settimeout(0)
-        while True:
-            try:
-                with _openssl_lock:
-                    encrypted.do_handshake()
-                break
-            except ssl.SSLWantReadError:
-                event = selectors.EVENT_READ
-            except ssl.SSLWantWriteError:
-                event = selectors.EVENT_WRITE
-            with selectors.DefaultSelector() as selector:
-                selector.register(encrypted, event)
-                if not selector.select(max(0.001, deadline - time.monotonic())):
-                    raise socket.timeout("the TLS handshake timed out")
-        encrypted.settimeout(max(0.001, deadline - time.monotonic()))
-        return encrypted
-    except BaseException:
-        encrypted.close()
-        raise
-
-
-def connect(host: str, port: int, deadline: float) -> socket.socket:
-    """A connection to a node, encrypted if it can be. A node of this machine may have no certificate."""
-    with _openssl_lock:
-        context = _tls.current()
-    plain = socket.create_connection((host, port), max(0.001, deadline - time.monotonic()))
-    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if context is None:
-        return plain
-    local = is_here(plain)  # it is no socket any more once it is wrapped
-    try:
-        encrypted = _shake_hands(context, plain, deadline)
-    except (ssl.SSLEOFError, ConnectionResetError):
-        if not local:
-            raise
-        plain = socket.create_connection((host, port), max(0.001, deadline - time.monotonic()))
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return plain
-    names = (encrypted.getpeercert() or {}).get("subjectAltName", ())
-    if not any(str(name).endswith(".node.raftq") for _kind, name in names):
-        encrypted.close()
-        raise _TlsFailed("TLS failure: the server did not present a node certificate. Check the address")
-    return encrypted
 
 
 def is_here(connection: socket.socket) -> bool:

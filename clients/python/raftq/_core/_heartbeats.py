@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import math
 import mmap
@@ -18,10 +19,12 @@ import msgpack
 
 from ._base import (
     BATCH_UPDATE_JOB_STATUS, ERROR_BYTES_MAX, FAILED_PRECONDITION, HEARTBEAT, HEARTBEAT_SECONDS, HEDGE_SECONDS,
-    HELD_MAX, LATE_SECONDS, Map, NODES_MAX, PAUSE_SOON, REPORTS_MAX, RaftqError, Refused, SILENT_SECONDS, TURN_SECONDS,
-    clock, log)
+    HELD_MAX, LATE_SECONDS, LEASE_SECONDS, Map, NODES_MAX, NOT_LEADER, PAUSE_FIRST, PAUSE_SOON, REPORTS_MAX, RaftqError,
+    Refused, SILENT_SECONDS, TURN_SECONDS, _FORWARD_SECONDS, clock, log)
 from ._frames import heartbeat_body, update_body
-from ._client import Client, _Detour, _Faults, _detours
+from ._dial import _look_up_ahead, _targets
+from ._pool import _Connections, _close_all
+from ._client import Client, _Detour, _detours
 
 
 # --- heartbeats (§12) -----------------------------------------------------------------------------------------------
@@ -30,7 +33,7 @@ from ._client import Client, _Detour, _Faults, _detours
 
 
 # The places of a board: each has room for the longest value that may stand there.
-NEWS, ADDRS, ORDERS, TIMEOUTS, SOURCE, WORDS = 0, 32 << 10, 64 << 10, 256 << 10, 512 << 10, 640 << 10
+NEWS, ADDRS, ORDERS, TIMEOUTS, SOURCE, WORDS = 0, 32 << 10, 64 << 10, 256 << 10, 512 << 10, 768 << 10
 
 
 class Board:
@@ -97,15 +100,24 @@ def beat(client: Client, orders: Map, draining: bool, news: Map) -> Map:
     try:
         answer = client.call(HEARTBEAT, body, HEARTBEAT_SECONDS, HEARTBEAT_SECONDS)
     except RaftqError as error:
-        message = error.args[0][:ERROR_BYTES_MAX]
-        if not isinstance(error, Refused) or error.code != FAILED_PRECONDITION:
-            return {**news, "trouble": message}
-        refused = {"code": error.code, "name": error.name, "message": message, "incarnation": error.incarnation}
-        return {"incarnation": orders["incarnation"], "sent": 0.0, "refused": refused}
+        return _news_of_refusal(orders, error) or {**news, "trouble": error.args[0][:ERROR_BYTES_MAX]}
+    return _news_of_answer(orders, answer, client.try_began, client._leader)
+
+
+def _news_of_refusal(orders: Map, error: Exception) -> Optional[Map]:
+    """The news if the error says that the incarnation has ended."""
+    if not isinstance(error, Refused) or error.code != FAILED_PRECONDITION:
+        return None
+    message = error.args[0][:ERROR_BYTES_MAX]
+    refused = {"code": error.code, "name": error.name, "message": message, "incarnation": error.incarnation}
+    return {"incarnation": orders["incarnation"], "sent": 0.0, "refused": refused}
+
+
+def _news_of_answer(orders: Map, answer: Map, sent: float, leader: Optional[str]) -> Map:
     withdrawn = [taken["fence"] for taken in answer.get("withdrawn", ())[:HELD_MAX]]
     leases = [(lease["fence"], lease["lease_ms"]) for lease in answer.get("leases", ())[:HELD_MAX]]
-    return {"incarnation": orders["incarnation"], "sent": client.try_began, "withdrawn": withdrawn, "leases": leases,
-            "is_drained": answer.get("intake") == "drain", "leader": client._leader}
+    return {"incarnation": orders["incarnation"], "sent": sent, "withdrawn": withdrawn, "leases": leases,
+            "is_drained": answer.get("intake") == "drain", "leader": leader}
 
 
 def _in_background(action: Callable[[], None]) -> None:
@@ -119,9 +131,9 @@ def _in_background(action: Callable[[], None]) -> None:
 class _HeartbeatSender:
     """Sends heartbeats and timeout reports in the background.
 
-    A frozen leader accepts connections and never responds, and two timeouts in a row would use up the lease. So an
-    unanswered heartbeat is repeated through the other nodes in turn. The earlier ones stay in flight, because the
-    leader may only be slow. Each ends after HEARTBEAT_SECONDS, which bounds their number.
+    A silent leader or connection leaves 1.5 s of the lease, which is too short to try the nodes in turn. So while a
+    heartbeat is unanswered, one thread for each node repeats it there, on a new connection. That connection is ready
+    when the election ends. The first heartbeat stays in flight, because the leader may only be slow.
     """
 
     def __init__(self, client: Client) -> None:
@@ -130,21 +142,31 @@ class _HeartbeatSender:
         self.reported: Set[int] = set()  # the fences of the timeouts that were reported
         self._in_flight: List[object] = []
         self._sent_at = self._report_at = 0.0
-        self._address: Optional[str] = None  # where the last heartbeat started
+        self._due: Optional[Tuple[Map, bool, float]] = None  # the last arguments of `send` and their time, until answered
+        self._due_since = 0.0
+        self._hedged: Set[str] = set()  # the nodes that have a thread
+        self._round_trips: collections.deque[float] = collections.deque(maxlen=4)
 
     def send(self, orders: Map, draining: bool) -> None:
-        """Starts a heartbeat, unless the previous one is too recent."""
-        client, in_flight = self.client, self._in_flight
-        is_unanswered = bool(in_flight)
-        if clock() < self._sent_at + (HEDGE_SECONDS if is_unanswered else TURN_SECONDS):
+        """Sends a heartbeat. It has to be called in every turn until there is a response."""
+        now, in_flight = clock(), self._in_flight
+        self._due_since = self._due_since if self._due else now
+        self._due = orders, draining, now
+        # A distant worker would otherwise open new connections for every heartbeat.
+        if now - self._due_since >= max(HEDGE_SECONDS, 1.25 * min(self._round_trips, default=0.0)):
+            for address in set(self.client.nodes) - self._hedged:
+                self._hedged.add(address)
+                try:
+                    threading.Thread(target=self._hedge, args=(address,), daemon=True).start()
+                except RuntimeError:  # no thread can be started now
+                    self._hedged.remove(address)
+        if in_flight or now < self._sent_at + TURN_SECONDS:
             return
-        if is_unanswered:
-            client._leader = client._next({}, self._address or "", _Faults(True))
-        self._address, self._sent_at = client._leader, clock()
+        self._sent_at = now
 
         def run() -> None:
             try:
-                self.responses.put((beat(client, orders, draining, {}), draining))
+                self.responses.put((beat(self.client, orders, draining, {}), draining))
             except Exception as error:  # a malformed response
                 log.debug("heartbeats of %s: %s", orders["worker"], error)
             finally:
@@ -152,9 +174,47 @@ class _HeartbeatSender:
         in_flight.append(run)
         _in_background(run)
 
-    def answered(self) -> None:
+    def answered(self, sent: float) -> None:
         """Notes a response, so that the next heartbeat goes to the leader whatever is still in flight."""
-        self._in_flight = []
+        self._in_flight, self._due = [], None
+        self._round_trips.append(min(clock() - sent, HEARTBEAT_SECONDS / 2))
+
+    def _hedge(self, address: str) -> None:
+        """Repeats the heartbeat at one node until any node has answered it."""
+        client, began, names_leader = self.client, clock(), False
+        connections: _Connections = {}
+        try:
+            while self._due:
+                try:
+                    connection = client._connection(connections, address, HEARTBEAT, time.monotonic() + LEASE_SECONDS)
+                    due, sent = self._due, clock()
+                    if not due or sent - due[2] > HEDGE_SECONDS:  # the worker is stopped, or has given up
+                        return
+                    orders, draining, _at = due
+                    body = heartbeat_body(orders["worker"], orders["incarnation"], draining, orders["held"])
+                    # A failed leader would be forgotten by now, so this one is only cut off from the worker.
+                    if client.cluster in _detours or names_leader and sent - began >= _FORWARD_SECONDS:
+                        body["forward"] = True
+                    answer = client._request(connection, HEARTBEAT, body, time.monotonic() + HEARTBEAT_SECONDS)
+                except Refused as error:
+                    if news := _news_of_refusal(orders, error):
+                        return self.responses.put((news, draining))
+                    if error.is_final():
+                        raise
+                    names_leader = error.code == NOT_LEADER and bool(error.leader)
+                    time.sleep(PAUSE_FIRST)
+                    continue
+                # The next heartbeat uses the connection that is known to work.
+                client.close()
+                client._process_pool().idle.append(connections)
+                client._leader, connections = address, {}
+                return self.responses.put((_news_of_answer(orders, answer, sent, address), draining))
+        except Exception as error:
+            log.debug("heartbeat to %s: %s", address, error)
+            time.sleep(PAUSE_SOON)  # before `send` starts another thread
+        finally:
+            _close_all(connections)
+            self._hedged.remove(address)
 
     def report(self, updates: List[Map]) -> None:
         """Starts a report of timeouts, unless one is in flight."""
@@ -196,7 +256,7 @@ def keep_beating(board: Board, is_over: Callable[[], bool], is_held: Callable[[]
                     if "refused" in response and response["incarnation"] == news["incarnation"]:
                         response = {**news, "refused": response["refused"]}  # a busy worker has not read its leases yet
                     news, told = response, draining
-                    sender.answered()
+                    sender.answered(response["sent"])
                 board.show(ADDRS, sender.client.nodes[-NODES_MAX:])
                 board.show(NEWS, news)
         orders, now = board.read(ORDERS), clock()
@@ -217,6 +277,9 @@ def keep_beating(board: Board, is_over: Callable[[], bool], is_held: Callable[[]
             time.sleep(PAUSE_SOON)
             continue
         client.nodes = list(dict.fromkeys(client.nodes + orders["addrs"]))
+        for address, targets in orders.get("targets", {}).items():  # its own lookup may take longer than the lease
+            _targets.setdefault(address, [(family, tuple(each)) for family, each in targets])
+        _look_up_ahead(client.nodes)
         if is_new and orders["detour"]:  # finding it again would take most of the lease
             client.cluster, client._leader = orders["detour"]
             _detours.setdefault(client.cluster, _Detour(*orders["detour"]))

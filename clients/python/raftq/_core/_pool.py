@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import threading
 import time
@@ -62,6 +63,9 @@ class _Pool:
         self.requests = _Semaphore(size)
         self.long_polls = _Semaphore(size - max(1, size // 4))  # the rest is reserved for short requests
         self.idle: List[_Connections] = []
+        # When the last request that met silence was sent. A firewall that forgets one connection has usually forgotten
+        # all, so those that have been idle since then are replaced.
+        self.silent_since = -math.inf
         self.local = threading.local()
         _pools.add(self)
 

@@ -37,6 +37,7 @@ from ._base import (
 from ._frames import (
     Report, _checked_resources, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn,
     _without_next_step, addresses, error_text, heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
+from ._dial import _targets
 from ._client import Client, _detours
 from ._heartbeats import ADDRS, Board, NEWS, ORDERS, SOURCE, TIMEOUTS, WORDS, is_open, keep_beating, timeout_body
 
@@ -80,6 +81,8 @@ class Heartbeats:
         source, mark, _ = whole.partition(END_OF_HEARTBEATS)
         if not mark or not re.match(r'(#.*\n|\s*\n)*"""raftq\.py', source):  # or somebody else's lines would run, too
             raise LookupError("the original source of raftq.py is not available")
+        if len(source.encode()) >= WORDS - SOURCE:
+            raise LookupError("the source of raftq.py is too long for the board")
         if self._file is None:
             in_memory = hasattr(os, "memfd_create")
             self._file = (os.fdopen(os.memfd_create("raftq"), "w+b", 0) if in_memory else
@@ -627,8 +630,7 @@ class Worker:
         the old token, and the cluster accepts no reports under the new one until then."""
         is_changed = self._is_registered and self._registered_token != _token.latest()
         if is_changed and not self._fault and not os.environ.get("RAFTQ_TOKEN"):
-            log.warning("worker %s: its token has changed; it drops its jobs with a lease of 3 s and registers again",
-                        self.name)
+            log.warning("worker %s: its token has changed; %s", self.name, self._consequence())
             self._give_up(0.0, None)
 
     def _leave_by(self) -> float:
@@ -816,6 +818,7 @@ class Worker:
         detour = _detours.get(client.cluster)
         self._beats.board.show(ORDERS, {
             "detour": detour and (detour.cluster, detour.via),
+            "targets": {address: targets for address in client.nodes if (targets := _targets.get(address))},
             "at": clock(), "addrs": client.nodes, "worker": self.name, "incarnation": self._incarnation,
             "draining": self._is_draining(), "held": held})
 
@@ -865,8 +868,8 @@ class Worker:
             log.error("worker %s: another worker with this name has started, so this worker is exiting", self.name)
             self._fault = error  # a higher number would take the jobs from it, and so on for ever (§12)
         elif is_over:
-            log.warning("worker %s: the cluster has ended this incarnation; it drops its jobs with a lease of 3 s and "
-                        "registers again. Is there another worker with this name?", self.name)
+            log.warning("worker %s: the cluster has ended this incarnation; %s. Is there another worker with this name?",
+                        self.name, self._consequence())
             self._short_lives += 1
             pause = random.random() * min(WORKER_PAUSE_MAX, PAUSE_FIRST * 2 ** min(self._short_lives, 10))
             self._give_up(pause, error.incarnation)
@@ -887,8 +890,8 @@ class Worker:
             self._is_lost = False
             if self._is_registered and not self._is_leaving and not self._fault:
                 trouble = (self._news or {}).get("trouble", "it was stopped, or too busy")
-                log.warning("worker %s: no heartbeat response for %g s (%s); it drops its jobs with a lease of 3 s and "
-                            "registers again", self.name, LEASE_SECONDS, trouble)
+                log.warning("worker %s: no heartbeat response for %g s (%s); %s", self.name, LEASE_SECONDS, trouble,
+                            self._consequence())
                 self._give_up(0.0, None)
             expired = [job for job in self._running.values() if job._is_dropped or job._has_expired(now)]
             for job in expired:
@@ -903,6 +906,11 @@ class Worker:
                 self._report_stop(job, job._log())
             for job in [job for job in self._waiting.values() if now >= job._due]:
                 self._give_back(self._waiting.pop(job.fence))
+
+    def _consequence(self) -> str:
+        """What `_give_up` is about to do, for the log."""
+        has_short_lease = any(job._lease_ms <= LEASE_MS_MIN for job in self._running.values())
+        return "it drops its jobs with a lease of 3 s and registers again" if has_short_lease else "it registers again"
 
     def _give_up(self, pause: float, named: Optional[int]) -> None:
         """Ends this incarnation with its ordinary attempts, and draws a new one, above the one that was named."""
