@@ -59,11 +59,14 @@ class Heartbeats:
         self._file: Any = None  # that of the board
         self._process: Optional[subprocess.Popen[bytes]] = None
         self._began = 0.0
+        self._needs_process = True  # a thread starts faster, and suffices if nothing holds the interpreter
         self._is_over = threading.Event()
 
     def begin(self, worker: str) -> None:
         """Starts them, for the worker of this name."""
         self.worker = worker
+        if not self._needs_process:
+            return self._begin_thread()
         try:
             self._begin_process()
         except Exception as error:  # whatever there is not: a worker ran without such a process, too
@@ -122,9 +125,10 @@ class Heartbeats:
             os.close(reader)
         return writer
 
-    def _begin_thread(self, why: str) -> None:
-        log.warning("worker %s: cannot send heartbeats from a separate process (%s), so a thread sends them: a handler "
-                    "that holds the interpreter for %g s loses its job", self.worker, why, LEASE_SECONDS)
+    def _begin_thread(self, why: Optional[str] = None) -> None:
+        if why is not None:
+            log.warning("worker %s: cannot send heartbeats from a separate process (%s), so a thread sends them: a "
+                        "handler that holds the interpreter for %g s loses its job", self.worker, why, LEASE_SECONDS)
         threading.Thread(target=keep_beating, args=(self.board, self._is_over.is_set),
                          kwargs={"on_ready": self._on_ready}, daemon=True).start()
 
@@ -1175,17 +1179,21 @@ class Worker:
                 next_step = {}
                 if job.fence in self._running:
                     _log_timeout(job, report.error or "")
-            self._end(job, {**report_body(job.id, job.fence, report, job.keep_output), **next_step})
-            if job.fence in self._stopping:
-                self._report_stop(job, report.stderr)
-            del self._active[job.id]
-            if job in self._stuck or job._devices and self._waiting:
-                self._stuck.discard(job)
-                self._assigned.extend(self._waiting.values())  # they may have waited for this handler
-                self._waiting.clear()
-                self._wake_handler_thread()
-                self._changed.notify_all()
+            self._finish(job, {**report_body(job.id, job.fence, report, job.keep_output), **next_step}, report.stderr)
             return report.error is None and not job._is_dropped and now < job._times_out
+
+    def _finish(self, job: Job, update: Map, job_log: bytes = b"") -> None:
+        """Notes that a job's handler has returned."""
+        self._end(job, update)
+        if job.fence in self._stopping:
+            self._report_stop(job, job_log)
+        del self._active[job.id]
+        if job in self._stuck or job._devices and self._waiting:
+            self._stuck.discard(job)
+            self._assigned.extend(self._waiting.values())  # they may have waited for this handler
+            self._waiting.clear()
+            self._wake_handler_thread()
+            self._changed.notify_all()
 
     def _end(self, job: Job, update: Map) -> None:
         """Has the end of an attempt reported; nothing if it was dropped before."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import weakref
 from collections.abc import Callable
@@ -16,8 +17,7 @@ from celery.exceptions import ImproperlyConfigured
 from celery.worker.consumer.mingle import Mingle
 from celery.worker.request import Request
 
-from .._core import WORKER_SLOTS_MAX, Report, error_text, log
-from . import _jobs
+from .._core import WORKER_SLOTS_MAX, RaftqError, Report, error_text, log
 from ._channel import Channel
 from ._consumer import JobConsumer
 from ._history import StartRecorder
@@ -38,7 +38,7 @@ def install(sender: Any, **_: object) -> None:
 def check_celery(consumer: Any) -> None:
     """Checks for what the transport uses beyond Celery's documented interfaces."""
     used = {
-        Request: (*METHODS, "acknowledged", "request_dict", "time_start"),
+        Request: (*METHODS, "acknowledged", "request_dict", "revoked", "time_start"),
         Mingle: ("compatible_transports",),
         BasePool: ("is_green", "num_processes"),
         ApplyResult(Future()): ("f",),
@@ -99,6 +99,9 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         channel.jobs.on_forbidden = self._cancel_queue
         channel.slots_for = functools.partial(_slots, consumer)
         channel.basic_qos()
+        # Another strategy, such as that of celery-batches, may run a revoked task.
+        tasks, usual = consumer.app.tasks, celery.Task.Strategy
+        channel.discards_revoked = lambda name: name in tasks and tasks[name].Strategy == usual
         channel.settle = self._settle
         channel.deliveries = self._deliveries
         self._job_consumers = [it for it in self._job_consumers if it.deliveries()] + [channel.jobs]
@@ -111,6 +114,9 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
         if self._channel:
             self._channel.jobs.pause()
             for delivery in self._channel.jobs.deliveries():
+                if not delivery.has_begun and not delivery.is_settled:
+                    with contextlib.suppress(Exception):  # The result backend may be down.
+                        delivery.check_revoked()
                 delivery.release_unless_begun()
 
     def shutdown(self, consumer: Any) -> None:
@@ -173,7 +179,8 @@ class RaftqStep(bootsteps.StartStopStep):  # type: ignore[misc]
 
         def cancel() -> Report:
             delivery.is_cancelled = True
-            _jobs.cancel_quietly(delivery.cluster, delivery.job.id)
+            with contextlib.suppress(RaftqError):
+                delivery.cluster.client.cancel([delivery.job.id])
             return Report(error="revoked", final=True)  # This counts only if the cancel failed.
 
         if expired:

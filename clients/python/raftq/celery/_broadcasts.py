@@ -7,6 +7,7 @@ messages. Subscribers follow the queue with WATCH.
 from __future__ import annotations
 
 import collections
+import functools
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -58,7 +59,7 @@ class Broadcaster:
         self._cluster = cluster
         # Set in a worker's main process, whose loop must not wait for the cluster.
         self.buffers_events = False
-        self._has_checked_retention = False
+        self._check_retention_once = functools.cache(self._check_retention)
         self._lock = threading.RLock()  # Celery publishes from signal handlers.
         self._events: collections.deque[bytes] = collections.deque()
         self._event_bytes = 0
@@ -110,9 +111,7 @@ class Broadcaster:
         return batch
 
     def _submit(self, queue: str, messages: list[bytes], timeout: float | None = None) -> None:
-        if not self._has_checked_retention:
-            self._check_retention()
-            self._has_checked_retention = True
+        self._check_retention_once()
         payload = b"[%b]" % b",".join(messages)
         options = {"delay_ms": NEVER_MS, "unique": "latest", "replace": True}
         body = submit_body(new_job_id(), queue, None, payload, options)
@@ -153,7 +152,7 @@ class Broadcaster:
             self._listeners.get(queue, set()).discard(listener)
 
     def _follow(self, queue: str, position: dict[str, int]) -> None:
-        with self._cluster.new_client() as client:
+        with Client(self._cluster.settings.addrs, token=self._cluster.settings.token) as client:
             feed = _Feed(client, queue, position)
             while self._has_listeners(queue):
                 try:

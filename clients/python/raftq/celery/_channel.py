@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from amqp.protocol import queue_declare_ok_t
+from celery.worker.state import revoked
 from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport.base import StdChannel
 from kombu.utils import json
-from kombu.utils.functional import maybe_list
 
 from .._core import Report, _warn
 from . import _history, _jobs, _retries, _routing
@@ -31,6 +31,10 @@ if TYPE_CHECKING:
 TRANSIENT = 1  # the delivery mode of Celery's events
 UNDRAINED_BROADCASTS_MAX = 10_000
 CLOSE_S = 5.0
+NOT_DURABLE = (
+    "queue {} is not durable, because exchange {} is a fanout: each running consumer gets every "
+    "message, and none is stored. Use a topic exchange, or set auto_delete"
+)
 
 Callback = Callable[[Any], object]
 
@@ -92,6 +96,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self.deliveries: weakref.WeakValueDictionary[str, Delivery] = weakref.WeakValueDictionary()
         # A Celery worker replaces these.
         self.slots_for: Callable[[int], int] = int
+        self.discards_revoked: Callable[[str], bool] = lambda _task: False
         self.settle: Callable[[Delivery, Callable[[], None]], None] = lambda _, action: action()
 
     @property
@@ -140,7 +145,9 @@ class Channel(StdChannel):  # type: ignore[misc]
     @kombu_errors()
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
         bindings = self._router.bindings.setdefault(queue, set())
-        bindings.add(self._router.binding(queue, exchange, routing_key))
+        bindings.add(binding := self._router.binding(queue, exchange, routing_key))
+        if binding.is_fanout() and queue not in self.transport.temporary_queues:
+            _warn(f"celery fanout {queue}", NOT_DURABLE.format(queue, exchange))
         if _feed(exchange, None, False) == REPLIES and queue not in self._subscriptions:
             # Celery sends a command before it starts to consume the replies.
             self._subscriptions[queue] = _Subscription(self, bindings, {REPLIES})
@@ -207,7 +214,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         bindings = set() if feed else self._router.route(cluster, exchange, key)
         if feed or any(binding.type == "fanout" for binding in bindings):
             if feed == BROADCASTS and exchange.endswith(".pidbox"):
-                self._cancel_revoked(decoded_body(message))
+                _jobs.revoke(cluster, decoded_body(message))
             self.transport.broadcaster.publish(feed or BROADCASTS, message)
         elif bindings:
             for queue in sorted({binding.queue for binding in bindings}):
@@ -217,12 +224,6 @@ class Channel(StdChannel):  # type: ignore[misc]
                 f"no queue is bound to exchange {exchange!r} with routing key {key!r}: "
                 "name the task's queue, or start a worker that consumes it"
             )
-
-    def _cancel_revoked(self, command: dict[str, Any]) -> None:
-        is_for_all = not command.get("destination") and not command.get("pattern")
-        if command.get("method") == "revoke" and is_for_all:
-            task_ids = maybe_list(command["arguments"].get("task_id")) or ()
-            _jobs.revoke(self.transport.cluster, task_ids)
 
     # Consuming.
 
@@ -237,8 +238,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         feeds = {binding: _feed(binding.exchange, binding.type, no_ack) for binding in bindings}
         is_durable = queue not in self.transport.temporary_queues
         for binding, feed in feeds.items():
-            is_fanout = binding.type == "fanout" and not binding.exchange.endswith(".pidbox")
-            if is_fanout or is_durable and not feed:
+            if binding.is_fanout() or is_durable and not feed:
                 _routing.store(self.transport.cluster, binding)
         if names := {feed for feed in feeds.values() if feed}:
             if queue not in self._subscriptions:
@@ -287,16 +287,21 @@ class Channel(StdChannel):  # type: ignore[misc]
     def _deliver(self, callback: Callback, no_ack: bool, delivery: Delivery) -> bool:
         job, tag = delivery.job, str(delivery.job.fence)
         attempt = {"job": job.id.hex(), "fence": job.fence, "queue": job.queue}
-        attempt["can_postpone"] = job._can_postpone
         try:
             message = to_message(json.loads(delivery.payload), self, tag)
         except Exception as error:
             delivery.finish(Report(error=f"not a kombu message: {error!r}", final=True))
             return False
-        message.properties[_retries.ATTEMPT] = attempt
+        message.properties[_retries.ATTEMPT] = {**attempt, "can_postpone": job._can_postpone}
         message.delivery_info["redelivered"] = delivery.is_redelivered
         if _retries.delay_ms(message.headers) > _history.SKEW_MS:
             message.headers["eta"] = None  # The cluster decides, as after `raftq run-now`.
+        if _jobs.REVOKED in job.meta:
+            if not self.discards_revoked(job.meta["task"]):
+                delivery.finish(Report(b"revoked"))
+                return False
+            revoked.add(message.headers["id"])
+            message.headers["expires"] = None
         delivery.is_delivered = True
         if no_ack:
             delivery.finish(Report())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from urllib.parse import unquote, urlsplit
 
 from celery import current_task
@@ -17,6 +17,10 @@ DEFAULT_PORT = 7101
 DEFAULT_LEASE = "30s"
 # The timeout of a request from inside a task. If that fails, a retry or a chain is cut short.
 TASK_TIMEOUT_S = 60.0
+TOKEN_ADVICE = (
+    ". A Celery worker needs a worker's token in RAFTQ_TOKEN, and a submitter's token in the "
+    "broker URL. See docs/celery.md"
+)
 
 
 class Unavailable(ConnectionError):
@@ -82,17 +86,10 @@ class Cluster:
         """The client that submits and reads."""
         return self._task_client if is_in_task() else self._client
 
-    def new_client(self) -> Client:
-        """Returns a client that starts at the known leader, since another node may be silent."""
-        client = Client(self.settings.addrs, token=self.settings.token)
-        client._leader = self.client._leader
-        return client
-
 
 def is_in_task() -> bool:
-    return bool(current_task) and not (
-        current_task.request.called_directly or current_task.request.is_eager
-    )
+    request = current_task.request if current_task else None
+    return request is not None and not (request.called_directly or request.is_eager)
 
 
 @contextlib.contextmanager
@@ -105,14 +102,8 @@ def kombu_errors() -> Iterator[None]:
 
 
 def rejection(error: RaftqError) -> Exception:
-    advice = (
-        ". A Celery worker needs a worker's token in RAFTQ_TOKEN, and a submitter's token in the "
-        "broker URL. See docs/celery.md"
-    )
-    rejected: Exception = OperationalError(
-        f"raftq: {error}{advice if error.code in (PERMISSION_DENIED, UNAUTHENTICATED) else ''}"
-    )
-    return rejected
+    advice = TOKEN_ADVICE if error.code in (PERMISSION_DENIED, UNAUTHENTICATED) else ""
+    return cast(Exception, OperationalError(f"raftq: {error}{advice}"))
 
 
 def in_background(action: Callable[..., object], *args: object) -> threading.Thread:

@@ -121,7 +121,7 @@ class JobConsumer:
         """The new one starts at the next drain, so that several changes need only one."""
         for intake in self._current:
             intake.drain()
-            self._permitted.update(intake.permitted_queues())
+            self._permitted.update(intake.queues if intake._is_registered else ())
         self._current = []
         if self._callbacks:
             self._inbox.put(self._start_intake, is_urgent=True)
@@ -157,8 +157,7 @@ class JobConsumer:
         except Exception as error:
             log.warning("cannot read the history of job %s: %s", delivery.job.id.hex(), error)
             delivery.finish(Report(error=f"cannot read its history: {error}"))
-        else:
-            self._inbox.put(functools.partial(self._deliver, delivery))
+        self._inbox.put(functools.partial(self._deliver, delivery))  # It skips a finished one.
 
     def _deliver(self, delivery: Delivery) -> bool:
         callback = self._callbacks.get(delivery.job.queue)

@@ -73,14 +73,18 @@ class StartRecorder:
     def record_soon(self, delivery: Delivery) -> None:
         self._started.put((time.monotonic() + START_DELAY_S, delivery))
 
-    def record_now(self, delivery: Delivery) -> None:
-        """For a task that could take the worker's process with it. Releases an ended attempt."""
+    def record_now(self, delivery: Delivery, with_cursor: bool) -> None:
+        """Precedes a task that could take the worker with it. Releases an ended attempt."""
+        job, client = delivery.job, delivery.cluster.worker_client
         try:
-            _save_started(delivery, START_WAIT_S)
+            if delivery.is_redelivered:  # Otherwise the cluster would take it for prefetched.
+                client.progress(job.id, job.fence, 0, "started", START_WAIT_S)
+            if with_cursor:
+                _save_started(delivery, START_WAIT_S)
         except RaftqError as error:
             if error.code == STALE_FENCE:
                 delivery.release()
-            else:
+            elif with_cursor:
                 self.record_soon(delivery)
 
     def close(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 from collections.abc import Callable
@@ -18,6 +19,8 @@ T = TypeVar("T")
 FOREVER_S = 10**9
 # How long a closing worker may take to deregister.
 LEAVE_S = 15.0
+# Tells the cluster that a job has started only if `StartRecorder` says so.
+PREFETCH_TAG = "raftq.prefetch"
 
 
 class Delivery:
@@ -35,6 +38,8 @@ class Delivery:
         self.is_cancelled = self.is_settled = False
         # Called from another thread if the job is cancelled after `begin`.
         self.on_cancel: Callable[[], object] = bool
+        # Discards the task if it is revoked, which the next worker might not know.
+        self.check_revoked: Callable[[], object] = bool
         # If set, `release` sends this report instead of requeuing the job.
         self.if_interrupted: Report | None = None
 
@@ -94,23 +99,12 @@ class Delivery:
     def _withdrawn(self, is_cancelled: bool) -> None:
         """A task whose lease has expired keeps running, as it does with Celery's other brokers."""
         self.release_unless_begun()
-        if not self.is_settled and (is_cancelled or self._status() == "cancelled"):
+        with contextlib.suppress(RaftqError):
+            if not self.is_settled and not is_cancelled:
+                is_cancelled = self.cluster.client.get(self.job.id)["status"] == "cancelled"
+        if not self.is_settled and is_cancelled:
             self.is_cancelled = True
             self.on_cancel()
-
-    def _status(self) -> str:
-        try:
-            return str(self.cluster.client.get(self.job.id)["status"])
-        except RaftqError:
-            return "unknown"
-
-
-class _ThreadHeartbeats(_core.Heartbeats):
-    """Starts faster than a process, and suffices for a consumer that runs no tasks."""
-
-    def begin(self, worker: str) -> None:
-        self.worker = worker
-        in_background(_core.keep_beating, self.board, self._is_over.is_set, bool, self._on_ready)
 
 
 class Intake(_core.Worker):
@@ -130,9 +124,9 @@ class Intake(_core.Worker):
     ) -> None:
         prefix = (hostname or "kombu").replace("@", ".")
         name = valid_name(f"{prefix}-{os.urandom(4).hex()}")
-        super().__init__(cluster.settings.addrs, slots, name=name, grace=FOREVER_S)
-        if hostname is None:
-            self._beats = _ThreadHeartbeats(self._notify)
+        tags = [PREFETCH_TAG] if hostname else []
+        super().__init__(cluster.settings.addrs, slots, tags, name, grace=FOREVER_S)
+        self._beats._needs_process = hostname is not None  # Only a Celery worker runs tasks.
         self.queues = frozenset(queues)
         self._handlers = dict.fromkeys(queues, lambda _job: None)
         self.cluster, self._on_delivery, self._on_exit = cluster, on_delivery, on_exit
@@ -143,9 +137,6 @@ class Intake(_core.Worker):
     def deliveries(self) -> list[Delivery]:
         with self._changed:
             return list(self._deliveries.values())
-
-    def permitted_queues(self) -> frozenset[str]:
-        return self.queues if self._is_registered else frozenset()
 
     def has_assignment(self) -> bool:
         """Whether it has received a job, or the cluster has one for it."""
@@ -184,16 +175,8 @@ class Intake(_core.Worker):
             # The cluster may reject these reports, which is no reason for a warning.
             if job.fence in self._running and (is_release or delivery.is_cancelled):
                 self._confirming.add(job.fence)
-            self._end(job, update)
-            if job.fence in self._stopping:
-                self._report_stop(job, b"")
-            del self._active[job.id], self._deliveries[job.fence]
-            if job in self._stuck:
-                self._stuck.discard(job)
-                self._assigned.extend(self._waiting.values())
-                self._waiting.clear()
-                self._wake_handler_thread()
-                self._changed.notify_all()
+            del self._deliveries[job.fence]
+            self._finish(job, update)
 
     def _serve(self) -> None:
         failure = None

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterable
+import json
+from functools import partial
 from typing import Any
+
+from kombu.utils.functional import maybe_list
 
 from .._core import (
     ALREADY_EXISTS,
@@ -15,6 +17,7 @@ from .._core import (
     TRY_SECONDS,
     RaftqError,
     Refused,
+    log,
     submit_body,
 )
 from . import _retries
@@ -27,6 +30,8 @@ CRASH_RETRIES = 2
 META_CHARS_MAX = 160
 # How long a node waits for the rest of a frame.
 UPLOAD_MAX_S = 30.0
+# The metadata of a job that only tells a worker to announce a revoked task.
+REVOKED = "celery_revoked"
 
 
 def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
@@ -35,10 +40,7 @@ def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
     options = _options(cluster, envelope, fields)
     # Stays the same when kombu repeats this call, so that the message is stored once.
     spare_id = hashed_id(envelope["properties"]["raftq_nonce"], queue)
-
-    def submit_spare() -> None:
-        _upload(cluster, submit_body(spare_id, queue, None, payload, options))
-
+    submit_spare = partial(_upload, cluster, submit_body(spare_id, queue, None, payload, options))
     if _retries.save(cluster, queue, envelope, fields, payload, submit_spare):
         return
     own_id = job_id(fields["id"]) if fields else spare_id
@@ -99,32 +101,39 @@ def purge(cluster: Cluster, queue: str) -> int:
     total = 0
     while total < pending:
         jobs = cluster.client.list("pending", queue, limit=LIST_JOBS_MAX)
-        if not (count := _cancel(cluster, (job["id"] for job in jobs))):
+        results = cluster.client.cancel(job["id"] for job in jobs).values()
+        if not (count := sum(not isinstance(each, RaftqError) for each in results)):
             break
         total += count
     return total
 
 
-def revoke(cluster: Cluster, task_ids: Iterable[object]) -> None:
-    """Cancels pending tasks, so that the revoke holds even if no worker hears of it.
+def revoke(cluster: Cluster, command: dict[str, Any]) -> None:
+    """If a command revokes pending tasks, cancels them, so that it holds without any worker.
 
     A member of a group has to reach a worker, which counts it towards its chord.
     """
-    jobs = cluster.client.wait(map(job_id, task_ids), timeout=0)
-    pending = [
-        each
-        for each, job in jobs.items()
+    if command.get("method") != "revoke" or command.get("destination") or command.get("pattern"):
+        return
+    ids = {job_id(each): each for each in maybe_list(command["arguments"].get("task_id")) or ()}
+    notices = {
+        each: _notice(cluster.client.get(each), ids[each])
+        for each, job in cluster.client.wait(ids, timeout=0).items()
         if not isinstance(job, RaftqError) and job["status"] == "pending"
         if (meta := job.get("options", {}).get("meta", {})).get("celery_id")
         if "celery_group" not in meta
-    ]
-    _cancel(cluster, pending)
+    }
+    cancelled = [it for it, end in cluster.client.cancel(notices).items() if isinstance(end, dict)]
+    for result in cluster.client.submit_batch(notices[each] for each in cancelled):
+        if isinstance(result, RaftqError):
+            log.warning("a task is revoked, but no worker may send task_revoked: %s", result)
 
 
-def cancel_quietly(cluster: Cluster, job: bytes) -> None:
-    with contextlib.suppress(RaftqError):
-        cluster.client.cancel([job])
-
-
-def _cancel(cluster: Cluster, ids: Iterable[bytes]) -> int:
-    return sum(not isinstance(each, RaftqError) for each in cluster.client.cancel(ids).values())
+def _notice(job: dict[str, Any], task_id: object) -> dict[str, Any]:
+    """Returns a copy of a task that has expired, so that no version of the worker runs it."""
+    envelope, meta = json.loads(job["body"]["payload"]), {**job["options"]["meta"], REVOKED: "1"}
+    envelope["headers"].update(id=str(task_id), expires="2000-01-01T00:00:00+00:00")
+    envelope["properties"].pop("raftq_nonce", None)  # This makes room for those headers.
+    options = {"priority": PRIORITY_MAX, "meta": meta, "setup": job["options"].get("setup")}
+    own_id = hashed_id(REVOKED, job["id"].hex(), str(job["attempt"]))
+    return {"job_id": own_id, "queue": job["queue"], "payload": encode(envelope), **options}

@@ -76,13 +76,16 @@ class Execution:
         for name in METHODS:
             setattr(request, name, functools.partial(getattr(self, name), getattr(request, name)))
         self._delivery.on_cancel = functools.partial(self._host.interrupt, self._stop_cancelled)
+        self._delivery.check_revoked = request.revoked
 
     def execute_using_pool(self, original: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         delivery = self._delivery
         delivery.is_in_pool = True
         if delivery.is_orphan and delivery.begin():
             self._fail_orphan()
-        if delivery.is_settled or self._is_prefork and not delivery.begin():
+        if self._is_prefork and not delivery.is_settled and delivery.begin():
+            self._host.recorder.record_now(delivery, with_cursor=False)
+        if delivery.is_settled:
             task_ready(self._request)
             self._host.free_process()
             return None
@@ -101,7 +104,9 @@ class Execution:
     def on_accepted(self, original: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
         """Except under prefork, this runs in the task's thread, and an exception skips the task."""
         request, delivery = self._request, self._delivery
-        if not self._is_prefork and not self._begin_in_process():
+        if not self._is_prefork and delivery.begin():
+            self._host.recorder.record_now(delivery, with_cursor=not request.task.acks_late)
+        if not self._is_prefork and delivery.is_settled:
             task_ready(request)
             if self._pool.is_green:
                 from greenlet import GreenletExit
@@ -172,13 +177,6 @@ class Execution:
     def send_event(self, original: Callable[..., Any], type: str, **fields: Any) -> None:
         self._verdict = type
         original(type, **fields)
-
-    def _begin_in_process(self) -> bool:
-        """Returns whether a task may start in the worker's own process."""
-        delivery = self._delivery
-        if delivery.begin() and not self._request.task.acks_late:
-            self._host.recorder.record_now(delivery)
-        return not delivery.is_settled
 
     def _on_pool_done(self, *_: object) -> None:
         if not self._delivery.has_begun:

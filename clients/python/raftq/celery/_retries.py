@@ -39,7 +39,7 @@ def save(
     envelope: Envelope,
     fields: dict[str, Any],
     payload: bytes,
-    submit: Callable[[], None],
+    submit: Callable[[], object],
 ) -> bool:
     """Saves a retry of the current task. Returns False if the message needs a job of its own."""
     if not fields or not is_in_task():
@@ -53,9 +53,8 @@ def save(
     if not (attempt and is_retry and attempt["can_postpone"]):
         return False
     # A job's queue and priority cannot change.
-    if (queue, envelope["properties"]["priority"]) != (attempt["queue"], properties["priority"]):
-        return False
-    if len(payload) > CURSOR_BYTES_MAX or delay_ms(fields) > RETRY_AFTER_MS_MAX:
+    same = (queue, envelope["properties"]["priority"]) == (attempt["queue"], properties["priority"])
+    if not same or len(payload) > CURSOR_BYTES_MAX or delay_ms(fields) > RETRY_AFTER_MS_MAX:
         return False
     body = cursor_body(bytes.fromhex(attempt["job"]), attempt["fence"], CURSOR, payload)
     try:

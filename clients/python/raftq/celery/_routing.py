@@ -36,6 +36,9 @@ class Binding(NamedTuple):
         words = (wildcards.get(word) or re.escape(f".{word}") for word in self.key.split("."))
         return bool(re.fullmatch("".join(words), f".{key}"))
 
+    def is_fanout(self) -> bool:
+        return self.type == "fanout" and not self.exchange.endswith(".pidbox")  # remote control
+
     def is_implied(self) -> bool:
         """Whether this is the binding that Celery gives a queue by default."""
         return self.type == "direct" and self.exchange == self.key == self.queue

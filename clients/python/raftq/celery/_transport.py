@@ -9,13 +9,13 @@ from typing import Any
 
 from kombu.transport import base
 
+from .._core._base import _PING
 from . import _routing
 from ._broadcasts import Broadcaster
 from ._channel import Channel
 from ._cluster import DEFAULT_PORT, Cluster, Settings, Unavailable, is_in_task, kombu_errors
 from ._inbox import Inbox
 
-PING = 0x10
 CLUSTERS_MAX = 32
 
 
@@ -77,7 +77,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         """Checks that a node responds. The clients reconnect by themselves from then on."""
         if not is_in_task():  # A task's requests wait for the cluster instead.
             with kombu_errors():
-                self.cluster.client.call(PING, {})
+                self.cluster.client.call(_PING, {})
         return self
 
     def close_connection(self, connection: object) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from celery import Celery
+from celery import Celery, signals
 from celery.exceptions import Reject
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
@@ -53,6 +53,10 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
         record(name)
         os.kill(os.getpid(), signal.SIGKILL)
 
+    def crash_all(name: str) -> None:
+        record(name)
+        os.killpg(0, signal.SIGKILL)
+
     def leave(name: str) -> None:
         record(name)
         raise SystemExit(3)
@@ -63,10 +67,12 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
 
     task("note")(record)
     task("limited", rate_limit="1/h")(record)
+    task("buffered", Strategy="celery_shop:careless_strategy")(record)
     task("hold")(hold)
     task("hold_late", acks_late=True)(hold)
     task("crash")(crash)
     task("crash_late", acks_late=True, reject_on_worker_lost=True)(crash)
+    task("crash_all", acks_late=True)(crash_all)
     task("crash_once", retry_on_worker_lost=True, default_retry_delay=0)(crash_once)
     task("leave")(leave)
     task("leave_late", acks_late=True, reject_on_worker_lost=True)(leave)
@@ -114,6 +120,17 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
     return app
 
 
+def careless_strategy(task: Any, *_: object) -> Callable[..., None]:
+    """Like that of celery-batches, it checks neither for a revoke nor for an expiry."""
+    return lambda message, *_: task(*message.payload[0])
+
+
 if "SHOP" in os.environ:
     app = make_app(**json.loads(os.environ["SHOP"]))
     app.set_default()
+
+    def on_revoked(request: Any, expired: bool, **_: object) -> None:
+        with Path(json.loads(os.environ["SHOP"])["folder"], "revoked").open("a") as file:
+            file.write(f"{request.args[0]}{' expired' * expired}\n")
+
+    signals.task_revoked.connect(on_revoked)

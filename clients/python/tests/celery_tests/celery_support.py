@@ -99,6 +99,11 @@ class Shop(support.Cluster):
             return (self.files / "runs").read_text().splitlines()
         return []
 
+    def revoked(self) -> list[str]:
+        """Returns the first argument of each task for which a worker has sent `task_revoked`."""
+        path = self.files / "revoked"
+        return sorted(path.read_text().splitlines()) if path.exists() else []
+
     def runs(self, name: str) -> int:
         return self.all_runs().count(name)
 

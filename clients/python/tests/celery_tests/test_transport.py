@@ -4,7 +4,6 @@ import contextlib
 import functools
 import os
 import signal
-import socket
 import sys
 import threading
 import time
@@ -18,7 +17,7 @@ from celery.utils import worker_direct
 from celery_support import DEADLINE_S, Shop, support, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
-from raftq.celery import _bootstep, _broadcasts, _cluster, _consumer
+from raftq.celery import _bootstep, _broadcasts, _consumer
 from raftq.celery._routing import Binding
 
 
@@ -176,6 +175,12 @@ class WithWorker(unittest.TestCase):
             self.assertEqual([queue.get_nowait().payload for _ in range(2)], [1, 2])
             self.assertRaises(queue.Empty, queue.get_nowait)
 
+    def test_liveness_probe_of_the_guide_needs_no_application(self):
+        probe = [sys.executable, "-m", "celery", "--config", "raftq.celery", "-b", self.shop.url]
+        probe += ["inspect", "ping", "-d"]
+        self.assertIn("pong", self.shop.run(*probe, self.worker.hostname, "-t", str(DEADLINE_S)))
+        self.shop.run(*probe, "nobody@test", code=69)
+
     def test_beat(self):
         name = unique("beat")
         schedule = {"beat_schedule": {name: {"task": "note", "schedule": 0.1, "args": [name]}}}
@@ -241,20 +246,14 @@ class Separate(unittest.TestCase):
             self.assertEqual(len(list(feed.poll())), 1)
         self.assertEqual(len(waits), 1)
 
-    def test_subscribers_avoid_a_silent_node(self):
-        shop = self.start()
-        silent = shop.enter_context(socket.create_server(("127.0.0.1", 0)))
-        silent.setblocking(False)
-        urls = [f"raftq://127.0.0.1:{silent.getsockname()[1]}", shop.url]
-        cluster = _cluster.Cluster(_cluster.Settings.parse(urls, {}))
-        position = _broadcasts._now(shop.enter_context(cluster.client))
-        with contextlib.suppress(BlockingIOError):  # The search for the leader may have tried it.
-            silent.accept()[0].close()
-        with mock.patch.object(_broadcasts, "WATCH_MS", 1):
-            for _ in range(20):
-                feed = _broadcasts._Feed(shop.enter_context(cluster.new_client()), "q", position)
-                self.assertEqual([*feed.poll(), *feed.poll()], [])
-        self.assertRaises(BlockingIOError, silent.accept)
+    def test_only_a_fanout_queue_without_auto_delete_logs_a_warning(self):
+        shop, exchange = self.start(), kombu.Exchange("orders", type="fanout")
+        with shop.app.connection() as connection, self.assertLogs("raftq", "WARNING") as logs:
+            kombu.Queue("temporary", exchange, auto_delete=True)(connection).declare()
+            kombu.Queue("direct", kombu.Exchange("other"))(connection).declare()
+            kombu.Queue("billing", exchange)(connection).declare()
+        (line,) = logs.output
+        self.assertIn("queue billing is not durable", line)
 
     def test_rpc_result_backend(self):
         shop = self.start(result_backend="rpc://")
