@@ -201,10 +201,15 @@ class Names(Case):
         self.addCleanup(answered.release, 10)
         with self.resolve_with(lambda: answered.acquire(timeout=5) and ["127.0.0.1"] or []):
             with self.assertRaisesRegex(raftq.RaftqError, "lookup of node.test timed out"):
-                self.client([self.name], timeout=0.3).status()
+                with mock.patch("raftq._core._SLOW_LOOKUP_SECONDS", 0.1):
+                    self.client([self.name], timeout=0.3).status()
             answered.release()
             for _ in range(3):
                 self.client([self.name], timeout=2).status()
+
+    def test_slow_lookup_does_not_use_up_the_timeout(self):
+        with self.resolve_with(lambda: time.sleep(2) or ["127.0.0.1"]):
+            self.client([self.name], timeout=1).status()
 
     def test_worker_registers_although_every_lookup_outlasts_a_try(self):
         (self.cluster.folder / "sitecustomize.py").write_text(

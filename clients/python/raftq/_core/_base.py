@@ -140,6 +140,7 @@ ECHO_SECONDS = 0.05  # two stop signals within this time count as one: GNU timeo
 CONNECT_SECONDS = 3.0  # to connect and shake hands with one node
 _DIAL_SECONDS = 0.2  # while an address is silent, the next one is dialed too after this long (§13)
 _LOOKUP_SECONDS = 0.05  # how long a lookup may take before the name's previous addresses are used
+_SLOW_LOOKUP_SECONDS = 12.0  # a call waits this long for a lookup, beyond its timeout: two silent name servers cost 10 s
 _NAMES_MAX, _TARGETS_MAX = 1_024, 16  # names whose addresses a process remembers, and addresses of one name
 _PING_SECONDS, _BROKEN_SECONDS = 0.5, 2.0  # of silence, until a PING is sent and until the connection is given up (§13)
 _PINGED_BYTES_MAX = 16_384  # on a slow link, a PING would wait behind a larger request

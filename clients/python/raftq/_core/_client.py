@@ -30,6 +30,7 @@ from ._base import (
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
     _needs_body, new_job_id, parts_of, submit_body, wait_body, with_streams)
+from ._dial import _await_lookup
 from ._connection import Connection
 from ._pool import _Connections, _Lease, _Pool
 
@@ -162,7 +163,7 @@ class _NeedsChecker:
 
 class Client:
     """A client. `seeds`: some nodes, as a list or as "HOST:PORT,HOST:PORT"; `timeout`: seconds of a request over all
-    its tries, apart from the time in which a slow link is transferring it; `token`: replaces the environment's token.
+    its tries, apart from a slow DNS lookup or transfer; `token`: replaces the token of the environment.
 
     Threads can share a client, and a forked child can use its parent's. Each process opens at most `max_connections`
     to each node; further requests wait in order of arrival. Long polls (`wait`, `output`) leave a quarter of the
@@ -673,7 +674,7 @@ class Client:
         faults: Optional[_Faults] = None  # created at the first failure
         unreached = ""  # says that the leader cannot be reached, while followers name it and do not forward
         last: Optional[RaftqError] = None
-        address, stagger, is_redirected = "", _DIAL_SECONDS, False
+        address, stagger, is_redirected, may_await_lookup = "", _DIAL_SECONDS, False, True
         sent: Optional[Map] = None  # the body to send, while the lease is held
         while now < deadline:
             try:
@@ -734,6 +735,9 @@ class Client:
                 delay = max(delay, error.retry_after or 0.0)
             except (OSError, Rejected) as error:
                 faults, delay = faults or _Faults(kind in _WORKER_KINDS), random.uniform(0.5, 1.0) * pause
+                if isinstance(error, socket.gaierror) and may_await_lookup and not is_redirected:
+                    _await_lookup(address)  # no other node has responded meanwhile
+                    deadline, may_await_lookup = deadline + time.monotonic() - began, False
                 broken, maybe, is_redirected = connections.pop(address, None), False, False
                 if broken:
                     maybe = kind in CHANGES  # some of the request may have left

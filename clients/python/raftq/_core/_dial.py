@@ -12,8 +12,8 @@ import time
 from typing import Any, Callable, Dict, Generator, Iterable, List, Optional, Sequence, Tuple
 
 from ._base import (
-    ConnectionFailed, RaftqError, _DIAL_SECONDS, _LOOKUP_SECONDS, _NAMES_MAX, _TARGETS_MAX, _TlsFailed,
-    _UNSENT_BYTES_MAX)
+    ConnectionFailed, RaftqError, _DIAL_SECONDS, _LOOKUP_SECONDS, _NAMES_MAX, _SLOW_LOOKUP_SECONDS, _TARGETS_MAX,
+    _TlsFailed, _UNSENT_BYTES_MAX)
 from ._frames import _tls, is_here
 
 
@@ -59,7 +59,10 @@ class _Lookup:
         _lookups[address] = self
 
     def wait(self, seconds: float) -> None:
-        self._running.acquire(timeout=seconds)
+        end = time.monotonic() + seconds
+        while not self.is_over and (left := end - time.monotonic()) > 0:
+            if self._running.acquire(timeout=min(left, _LOOKUP_SECONDS)):  # only one waiter gets it
+                return
 
     def _run(self, address: str) -> None:
         try:
@@ -73,6 +76,11 @@ class _Lookup:
         finally:
             self.is_over = True
             self._running.release()
+
+
+def _await_lookup(address: str) -> None:
+    if lookup := _lookups.get(address):
+        lookup.wait(_SLOW_LOOKUP_SECONDS)
 
 
 def _look_up_ahead(addresses: Iterable[str]) -> None:
