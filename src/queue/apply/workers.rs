@@ -10,7 +10,7 @@ use crate::jobs::lease::ProcessClaim;
 use crate::jobs::resources::{Resources, Selection};
 use crate::queue::apply::jobs::withdrawn;
 use crate::queue::apply::retries::outcome_unknown;
-use crate::queue::index::suspects::{Blame, Crash};
+use crate::queue::index::suspects::{Blame, Crash, PREFETCHED};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
@@ -279,6 +279,12 @@ impl Machine {
         };
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
             return self.end(id, outcome_unknown(&format!("worker {worker} {fate}")), events);
+        }
+        if blame == Blame::Prefetched {
+            let error = format!("worker {worker} {fate}; {PREFETCHED}");
+            self.try_again(id, &End::decided(Status::Failed, &error), None);
+            self.change(id, Job::note_prefetched_death);
+            return;
         }
         if blame != Blame::Charged {
             let why = format!("worker {worker} {fate}");

@@ -48,6 +48,7 @@ impl LeasedAttempt {
                 Blame::Charged => 0,
                 Blame::Spared => 1,
                 Blame::Unclear => 2,
+                Blame::Prefetched => 3,
             });
             fold.bytes(owner.as_ref().map_or("", TokenId::as_str).as_bytes());
         }

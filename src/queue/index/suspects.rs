@@ -7,12 +7,16 @@
 //! A suspect may be innocent, and a newer job beside it guilty. The first such death therefore
 //! costs nobody an attempt, and makes all of the jobs suspects, so that they never meet again.
 //!
+//! A worker with [`PREFETCH_TAG`] holds jobs that it has not started. When it repeats a job, it
+//! reports progress before the start, so its death says nothing about a job without progress.
+//!
 //! Suspects wait in their own ready lines, so the scheduler skips all of them at once.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
+use crate::jobs::options::RETRIES_MAX;
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::job_extra::Past;
@@ -22,6 +26,15 @@ use crate::types::{Fence, JobId, Level, WorkerId};
 /// Number of worker deaths that make a job a suspect. With a threshold of 1, a power failure would
 /// make all of a host's jobs run one after another.
 const DEATHS_MIN: usize = 2;
+
+/// The tag of a worker that prefetches jobs. It counts from [`Level::ELEMENTS`] on.
+const PREFETCH_TAG: &str = "raftq.prefetch";
+
+/// A job with this many free attempts counts as started, in case its worker never says so.
+const PREFETCHED_ATTEMPTS_MAX: u32 = 20;
+
+/// How the error of an attempt ends after [`Blame::Prefetched`].
+pub(in crate::queue) const PREFETCHED: &str = "the job may only have been prefetched";
 
 /// How the error starts if the leader ended an attempt because of its timeout.
 pub(in crate::queue) const TIMED_OUT: &str = "timed out after";
@@ -35,6 +48,9 @@ pub(crate) enum Blame {
     Spared,
     /// The job is requeued for free, as a suspect.
     Unclear,
+    /// The job gets another attempt for free. The higher number tells the next worker to report the
+    /// start.
+    Prefetched,
 }
 
 /// The evidence from the jobs that a worker was running when it died.
@@ -46,26 +62,49 @@ pub(crate) struct Crash {
     /// Set if there were several jobs, and one of them had seen a worker die before.
     is_repeated: bool,
     attempts_max: u32,
+    /// The number of jobs, if the worker may have held some without starting them.
+    held_count: Option<usize>,
 }
 
 impl Crash {
     pub(crate) fn of(machine: &Machine, worker: &Worker) -> Self {
-        let (mut highest, mut is_unclear) = ((false, 0), false);
-        for job in worker.running.values().filter_map(|id| machine.job(*id)) {
-            highest = highest.max(job.suspicion());
-            is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
-        }
-        let are_several = worker.running.len() > 1 && machine.level() >= Level::RESILIENCE;
-        Self {
-            highest,
-            is_unclear: is_unclear && are_several,
-            is_repeated: highest.1 > 0 && are_several,
+        let prefetches = machine.level() >= Level::ELEMENTS
+            && worker.tags.as_slice().iter().any(|tag| tag.as_str() == PREFETCH_TAG);
+        let mut crash = Self {
+            highest: (false, 0),
+            is_unclear: false,
+            is_repeated: false,
             attempts_max: machine.limits().attempts_max,
+            held_count: prefetches.then(|| worker.running.len()),
+        };
+        let mut possible_causes = 0_usize;
+        for job in worker.running.values().filter_map(|id| machine.job(*id)) {
+            let has_started = crash.has_started(job);
+            // A first attempt starts without a report.
+            possible_causes += usize::from(has_started || job.attempt == 1);
+            if has_started {
+                crash.highest = crash.highest.max(job.suspicion());
+                crash.is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
+            }
         }
+        let are_several = possible_causes > 1 && machine.level() >= Level::RESILIENCE;
+        crash.is_unclear &= are_several;
+        crash.is_repeated = crash.highest.1 > 0 && are_several;
+        crash
+    }
+
+    /// Returns whether a job counts as started. A worker's only job has nothing to wait behind.
+    fn has_started(self, job: &Job) -> bool {
+        let is_reported = job.extra.as_ref().is_some_and(|extra| {
+            extra.progress.is_some() || extra.put_off >= PREFETCHED_ATTEMPTS_MAX
+        });
+        self.held_count.is_none_or(|count| is_reported || count == 1 && job.attempt == 1)
     }
 
     pub(crate) fn blame(self, job: &Job) -> Blame {
-        if self.is_unclear {
+        if !self.has_started(job) {
+            Blame::Prefetched
+        } else if self.is_unclear {
             Blame::Unclear
         } else if job.suspicion() < self.highest {
             Blame::Spared
@@ -89,7 +128,7 @@ impl Job {
 
     /// Iterates over the attempts that were used up because their worker died. A released attempt
     /// does not count, because the job restarts with the same attempt number. Neither do timeouts,
-    /// or attempts before a manual retry or a checkpoint.
+    /// prefetched attempts, or attempts before a manual retry or a checkpoint.
     pub(crate) fn deaths(&self) -> impl Iterator<Item = &Past> {
         self.extra.iter().flat_map(|extra| {
             let next = extra.past.iter().skip(1).map(|past| past.attempt).chain([self.attempt]);
@@ -99,6 +138,7 @@ impl Job {
                     && past.attempt < *next
                     && past.attempt > extra.forgiven
                     && !past.error.starts_with(TIMED_OUT)
+                    && !past.error.ends_with(PREFETCHED)
             });
             deaths.map(|(past, _)| past)
         })
@@ -119,6 +159,12 @@ impl Job {
         self.with_constraints(|it| {
             (it.had_unclear_death, it.line.is_suspect) = (it.line.is_suspect, true);
         });
+    }
+
+    /// Makes the previous attempt count neither against the retries nor towards the backoff.
+    pub(in crate::queue) fn note_prefetched_death(&mut self) {
+        self.with_extra(|extra| extra.put_off = extra.put_off.saturating_add(1).min(RETRIES_MAX));
+        self.with_constraints(|it| it.timed_retries = it.timed_retries.saturating_add(1));
     }
 
     /// Marks a requeued job as a suspect if it has enough deaths. The mark stays until the job

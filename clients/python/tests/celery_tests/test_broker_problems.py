@@ -1,6 +1,8 @@
 """The situations in which Celery on Redis or RabbitMQ loses or repeats a task."""
 
 import datetime
+import os
+import signal
 import time
 import unittest
 
@@ -104,6 +106,41 @@ class Problems(unittest.TestCase):
             shop.forget(worker)
         self.assertEqual((shop.ended(result, "failed")["attempt"], shop.runs("crash")), (3, 3))
 
+    def test_prefetched_tasks_are_not_blamed_for_dead_workers(self):
+        shop = self.start()
+        running = [shop.send("hold_late", "running") for _ in range(2)]
+        prefetched = [shop.send("hold_late", "prefetched") for _ in range(5)]
+        for deaths in (1, 2, 3):
+            worker = shop.worker()
+            until(lambda deaths=deaths: shop.runs("running") == 2 * deaths, "both tasks start")
+            shop.wait_for_status(prefetched[-1], "running")
+            worker.kill()
+            shop.forget(worker)
+        shop.worker("-c", "7")
+        until(lambda: shop.runs("prefetched") == 5, "they all run at once")
+        self.assertEqual(shop.runs("running"), 7, "a suspect runs without the other")
+        shop.open("running")
+        shop.open("prefetched")
+        for result in running + prefetched:
+            shop.ended(result, "completed")
+
+    def test_task_that_kills_workers_fails_without_the_tasks_behind_it(self):
+        for pool in ("prefork", "solo"):
+            with self.subTest(pool), Shop() as shop:
+                killer = shop.send("crash_all", "crash")
+                others = [shop.send("note", "prefetched") for _ in range(3)]
+                for number in range(4):
+                    flags = "-P", pool, "-c", "1", "-n", "v@test", "--without-mingle"
+                    worker = shop.spawn_celery(f"victim-{number}", "worker", *flags)
+                    worker.hostname = "v@test"
+                    worker.exit_code()
+                    shop.forget(worker)
+                shop.ended(killer, "failed")
+                shop.worker("-P", "solo")
+                for result in others:
+                    shop.ended(result, "completed")
+                self.assertEqual(list(map(shop.runs, ("crash", "prefetched"))), [4, 3])
+
     @unittest.skipIf(celery.VERSION < (5, 7), "retry_on_worker_lost is new in Celery 5.7")
     def test_crash_that_celery_retries_leaves_no_failed_job(self):
         shop = self.start(worker_lost_wait=0.1)
@@ -179,6 +216,37 @@ class Problems(unittest.TestCase):
             shop.ended(result, "completed")
         self.assertEqual(shop.all_runs(), [*"9876543210", "last"])
         self.assertEqual(cancelled.state, "PENDING")
+
+    def test_revoked_task_is_announced_once_and_never_runs(self):
+        shop = self.start()
+        unheard = shop.send("note", "unheard", task_id="x" * 200)
+        old = shop.new_app(task_protocol=1).tasks["note"].delay("protocol 1")
+        for _ in range(2):
+            shop.app.control.revoke([unheard.id, old.id, shop.send("buffered", "buffered").id])
+        workers = [shop.worker("-c", "1"), shop.worker("-P", "solo")]
+        retrying = shop.app.tasks["count_down"].delay(1, countdown=3600)
+        until(lambda: shop.job(retrying)["attempt"] == 2, "the retry is scheduled")
+        delayed = shop.send("note", "delayed", countdown=3600)
+        shop.app.control.revoke([retrying.id, delayed.id])
+        expected = ["1", "delayed", "protocol 1", "unheard"]
+        until(lambda: shop.revoked() == expected, "the signals")
+        self.assertEqual([worker.stop() for worker in workers], [0, 0])
+        shop.worker("-P", "solo")
+        self.assertEqual(value(shop.send("total", [1])), 1)
+        self.assertEqual((shop.revoked(), shop.all_runs()), (expected, []))
+        self.assertEqual((unheard.state, shop.client.list("failed")), ("REVOKED", []))
+
+    def test_revoke_of_a_prefetched_task_holds_through_a_restart(self):
+        shop = self.start()
+        worker = shop.worker("-c", "1")
+        running, prefetched = shop.begin(), shop.send("note", "prefetched")
+        worker.wait_for_log(f"[{prefetched.id}] received")
+        prefetched.revoke()
+        worker.wait_for_log("Tasks flagged as revoked")
+        os.kill(worker.pid, signal.SIGTERM)
+        shop.ended(prefetched, "cancelled")
+        shop.open(running.gate)
+        self.assertEqual((worker.exit_code(), shop.revoked()), (0, ["prefetched"]))
 
     def test_distant_eta_stays_in_the_cluster(self):
         shop = self.start()

@@ -2,6 +2,7 @@
 
 use crate::jobs::command::{Command, Limits, Registration};
 use crate::jobs::groups::GroupRuleChange;
+use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::{NewJob, Serves, Status};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
@@ -101,6 +102,70 @@ fn job_with_two_attempts_outlives_a_culprit() {
     rig.apply(Command::SetLimits(Limits { attempts_max: 2, ..Limits::default() }));
     rig.apply(Command::SubmitJob((1..=4).map(plain).collect()));
     assert_eq!(assert_fails_alone(&mut rig, 2, 4), 3);
+}
+
+fn prefetching_rig(level: Level, jobs: u64) -> Rig {
+    let mut rig = Rig::at(level);
+    rig.register(Registration {
+        tags: tags(&["raftq.prefetch"]),
+        ..registration("w", 1, 10, Serves::Commands)
+    });
+    rig.apply(Command::SubmitJob((1..=jobs).map(plain).collect()));
+    rig
+}
+
+/// Lets a prefetching `w` start some of its jobs and crash. Returns how many jobs it was assigned.
+fn start_and_crash(rig: &mut Rig, started: &[u64]) -> usize {
+    let assigned = rig.start();
+    for number in started.iter().filter(|number| assigned.contains(number)) {
+        if rig.job(*number).attempt > 1 {
+            let (job, fence) = rig.attempt(*number);
+            let report = ProgressReport { job, fence, percent: 0, note: String::new() };
+            rig.apply(Command::ReportProgress(report));
+        }
+    }
+    crash(rig);
+    rig.restore();
+    assigned.len()
+}
+
+#[test]
+fn prefetched_jobs_are_not_blamed() {
+    let mut rig = prefetching_rig(Level::ELEMENTS, 8);
+    for _ in 0..4 {
+        assert_eq!(start_and_crash(&mut rig, &[3]), 8);
+    }
+    assert_eq!(rig.status(3), Status::Failed);
+    assert_eq!(rig.start(), [1, 2, 4, 5, 6, 7, 8]);
+    assert_eq!((rig.job(1).attempts_used(), rig.job(1).deaths().count()), (1, 0));
+}
+
+#[test]
+fn prefetched_jobs_are_blamed_below_level_10() {
+    let mut rig = prefetching_rig(Level::PLACEMENT, 8);
+    assert_eq!([(); 3].map(|()| start_and_crash(&mut rig, &[1])), [8, 8, 1]);
+}
+
+#[test]
+fn started_jobs_of_a_prefetching_worker_become_suspects() {
+    let mut rig = prefetching_rig(Level::ELEMENTS, 5);
+    for _ in 0..3 {
+        assert_eq!(start_and_crash(&mut rig, &[1, 2, 3]), 5);
+    }
+    assert_eq!(rig.start(), [1, 4, 5]);
+}
+
+#[test]
+fn only_job_of_a_prefetching_worker_gets_no_free_attempt() {
+    let mut rig = prefetching_rig(Level::ELEMENTS, 1);
+    assert_eq!([(); 4].map(|()| start_and_crash(&mut rig, &[1])), [1, 1, 1, 0]);
+}
+
+#[test]
+fn job_whose_start_is_never_reported_fails_in_the_end() {
+    let mut rig = prefetching_rig(Level::ELEMENTS, 1);
+    let crashes = (0..100).take_while(|_| start_and_crash(&mut rig, &[]) > 0).count();
+    assert_eq!((crashes, rig.status(1)), (23, Status::Failed));
 }
 
 #[test]
