@@ -201,15 +201,15 @@ class Names(Case):
         self.addCleanup(answered.release, 10)
         with self.resolve_with(lambda: answered.acquire(timeout=5) and ["127.0.0.1"] or []):
             with self.assertRaisesRegex(raftq.RaftqError, "lookup of node.test timed out"):
-                with mock.patch("raftq._core._SLOW_LOOKUP_SECONDS", 0.1):
-                    self.client([self.name], timeout=0.3).status()
+                self.client([self.name], timeout=0.3).status()
             answered.release()
             for _ in range(3):
                 self.client([self.name], timeout=2).status()
 
-    def test_slow_lookup_does_not_use_up_the_timeout(self):
-        with self.resolve_with(lambda: time.sleep(2) or ["127.0.0.1"]):
-            self.client([self.name], timeout=1).status()
+    def test_lookup_may_outlast_a_try_but_not_the_timeout(self):
+        with self.resolve_with(lambda: time.sleep(raftq.CONNECT_SECONDS + 1) or ["127.0.0.1"]):
+            self.assertRaises(raftq.RaftqError, self.client([self.name], timeout=0.2).status)
+            self.client([self.name]).status()
 
     def test_worker_registers_although_every_lookup_outlasts_a_try(self):
         (self.cluster.folder / "sitecustomize.py").write_text(
@@ -245,14 +245,26 @@ class Names(Case):
 
 
 class SlowLink(Case):
-    def test_frame_that_outlasts_the_timeout_is_sent_once(self):
+    def test_frame_that_outlasts_a_try_is_sent_once(self):
         self.start(1, has_links=True)
         link, payload = self.links[0], os.urandom(1 << 20)
         link.bytes_per_second = 300_000
-        client = self.client(timeout=2)
-        job = client.submit(payload=payload, queue="idle")
-        self.assertEqual(client.get(job)["body"]["payload"], payload)
+        client, job = self.client(), raftq.new_job_id()
+        client.call(raftq.SUBMIT_JOB, raftq.submit_body(job, "idle", None, payload), one_try=2)
+        found = client.call(raftq.GET_JOB, {"id": job}, one_try=2)
+        self.assertEqual(found["body"]["payload"], payload)
         self.assertLess(link.byte_count, 2.1 * len(payload))
+
+    def test_slow_frame_outlasts_only_the_timeout_of_a_workers_own_client(self):
+        self.start(1, has_links=True)
+        client, payload = self.client(timeout=1), os.urandom(1 << 20)
+        job = self.client().submit(payload=payload, queue="idle")
+        self.links[0].bytes_per_second = 300_000
+        self.assertRaises(raftq.RaftqError, client.get, job)
+        self.assertRaises(raftq.OutcomeUnknown, client.submit, payload=payload, queue="idle")
+        with raftq.Worker(self.addrs)._client(2) as own:
+            self.assertEqual(own.get(job)["body"]["payload"], payload)
+            self.assertRaises(raftq.RaftqError, own.call, raftq.GET_JOB, {"id": job}, 1)
 
     def test_long_poll_at_a_healthy_node_keeps_its_connection(self):
         self.start(1)

@@ -30,7 +30,6 @@ from ._base import (
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
     _needs_body, new_job_id, parts_of, submit_body, wait_body, with_streams)
-from ._dial import _await_lookup
 from ._connection import Connection
 from ._pool import _Connections, _Lease, _Pool
 
@@ -163,7 +162,7 @@ class _NeedsChecker:
 
 class Client:
     """A client. `seeds`: some nodes, as a list or as "HOST:PORT,HOST:PORT"; `timeout`: seconds of a request over all
-    its tries, apart from a slow DNS lookup or transfer; `token`: replaces the token of the environment.
+    its tries; `token`: replaces the token of the environment.
 
     Threads can share a client, and a forked child can use its parent's. Each process opens at most `max_connections`
     to each node; further requests wait in order of arrival. Long polls (`wait`, `output`) leave a quarter of the
@@ -171,6 +170,7 @@ class Client:
     """
 
     _own_token = ""
+    _is_timeout_soft = False  # a slow transfer may outlast `timeout`, because no user has chosen it
 
     def __init__(self, seeds: Union[str, Sequence[str]], timeout: float = 15.0, max_connections: int = 16,
                  token: Optional[str] = None) -> None:
@@ -403,8 +403,8 @@ class Client:
             sent = lease.acquire(body, time.monotonic() + self.timeout)
             try:
                 deadline = time.monotonic() + OUTPUT_SECONDS + sent["wait_ms"] / 1000
-                return self._request(self._connection(lease.connections, node, READ_OUTPUT, deadline), READ_OUTPUT, sent,
-                                     deadline)
+                connection = self._connection(lease.connections, node, READ_OUTPUT, deadline)
+                return self._request(connection, READ_OUTPUT, sent, deadline, deadline - OUTPUT_SECONDS + self.timeout)
             except (OSError, RaftqError):
                 if node in lease.connections:
                     lease.connections.pop(node).socket.close()
@@ -667,6 +667,7 @@ class Client:
         return self._process_pool().run(self._call_with, kind, body, timeout, one_try)
 
     def _call_with(self, lease: _Lease, kind: int, body: Map, timeout: Optional[float], one_try: float) -> Map:
+        is_soft = timeout is None and self._is_timeout_soft
         timeout = self.timeout if timeout is None else timeout
         started = now = time.monotonic()
         deadline = started + timeout + body.get("wait_ms", 0) / 1000
@@ -674,7 +675,7 @@ class Client:
         faults: Optional[_Faults] = None  # created at the first failure
         unreached = ""  # says that the leader cannot be reached, while followers name it and do not forward
         last: Optional[RaftqError] = None
-        address, stagger, is_redirected, may_await_lookup = "", _DIAL_SECONDS, False, True
+        address, stagger, is_redirected = "", _DIAL_SECONDS, False
         sent: Optional[Map] = None  # the body to send, while the lease is held
         while now < deadline:
             try:
@@ -698,7 +699,8 @@ class Client:
                 is_redirected = False
                 lease._pool.local.try_began = clock()  # the property would cost a `getpid`
                 reply = self._request(connection, kind, {**sent, "forward": True} if detour else sent,
-                                      min(deadline, time.monotonic() + one_try + sent.get("wait_ms", 0) / 1000))
+                                      min(deadline, time.monotonic() + one_try + sent.get("wait_ms", 0) / 1000),
+                                      math.inf if is_soft else deadline)
                 if detour:
                     detour.via = address
                 self._leader = address
@@ -735,9 +737,6 @@ class Client:
                 delay = max(delay, error.retry_after or 0.0)
             except (OSError, Rejected) as error:
                 faults, delay = faults or _Faults(kind in _WORKER_KINDS), random.uniform(0.5, 1.0) * pause
-                if isinstance(error, socket.gaierror) and may_await_lookup and not is_redirected:
-                    _await_lookup(address)  # no other node has responded meanwhile
-                    deadline, may_await_lookup = deadline + time.monotonic() - began, False
                 broken, maybe, is_redirected = connections.pop(address, None), False, False
                 if broken:
                     maybe = kind in CHANGES  # some of the request may have left
@@ -842,8 +841,9 @@ class Client:
             _detours.pop(self.cluster, None)
         return connection
 
-    def _request(self, connection: Connection, kind: int, body: Map, deadline: float) -> Map:
-        """One try at one node."""
+    def _request(self, connection: Connection, kind: int, body: Map, deadline: float, latest: float = -math.inf) -> Map:
+        """One try at one node. A slow transfer may extend its deadline until `latest`."""
+        connection._overtime_max = max(0.0, latest - deadline)
         try:
             return connection.request(kind, body, deadline)
         finally:

@@ -34,7 +34,7 @@ class Connection:
         self.listed: Optional[Map] = None  # the last NODES, until the client takes it
         self._is_mid_request = False  # stays set if an exception interrupts a request
         self._unread = b""  # received and not yet decoded
-        self._overtime = 0.0  # what slow transfers have added to the deadline of the current request
+        self._overtime = self._overtime_max = 0.0  # what slow transfers have added to the current request's deadline
         self.token: str = job_token or token or _token.current()
         try:
             if job_token:  # its node is on this host, where plain text is accepted
@@ -179,7 +179,8 @@ class Connection:
 
     def _note_progress(self, count: int, began: float) -> None:
         """Extends the deadline, because another try would send the whole frame again, and just as slowly."""
-        self._overtime += min(time.monotonic() - began, count / _SLOW_BYTES_PER_SECOND)
+        earned = min(time.monotonic() - began, count / _SLOW_BYTES_PER_SECOND)
+        self._overtime = min(self._overtime + earned, self._overtime_max)
 
     def _read(self, count: int, deadline: float) -> bytes:
         """Reads ahead, so that one system call receives a header with its body."""

@@ -78,17 +78,23 @@ class _Lookup:
             self._running.release()
 
 
-def _await_lookup(address: str) -> None:
-    if lookup := _lookups.get(address):
-        lookup.wait(_SLOW_LOOKUP_SECONDS)
-
-
 def _look_up_ahead(addresses: Iterable[str]) -> None:
     """Starts the first lookup of each name, so that a later failover does not wait for it."""
     for address in addresses:
         with contextlib.suppress(ValueError):
             if address not in _lookups and not _literal_target(address):
                 _Lookup(address)
+
+
+def _await_lookups(addresses: Sequence[str]) -> None:
+    """Waits until one address is known, or all lookups have failed. For a caller whose timeout excludes DNS."""
+    _look_up_ahead(addresses)
+    end = time.monotonic() + _SLOW_LOOKUP_SECONDS
+    while time.monotonic() < end and not any(_targets.get(each) or _literal_target(each) for each in addresses):
+        running = [it for it in map(_lookups.get, addresses) if it and not it.is_over and it.pid == os.getpid()]
+        if not running:
+            return
+        running[0].wait(_LOOKUP_SECONDS)
 
 
 def _look_up(address: str) -> Generator[_Wait, None, List[_Target]]:

@@ -704,6 +704,7 @@ class Worker:
     def _client(self, timeout: float = 15.0) -> Client:
         """A client for one duty. It may be idle while all nodes move, so it also looks where the heartbeats go."""
         client = Client(self.addrs, timeout)
+        client._is_timeout_soft = True
         client._more_nodes = lambda: self._beats.board.read(ADDRS) or ()
         return client
 

@@ -10,6 +10,7 @@ from typing import Any
 from kombu.transport import base
 
 from .._core._base import _PING
+from .._core._dial import _await_lookups
 from . import _routing
 from ._broadcasts import Broadcaster
 from ._channel import Channel
@@ -76,6 +77,7 @@ class Transport(base.Transport):  # type: ignore[misc]
     def establish_connection(self) -> Transport:
         """Checks that a node responds. The clients reconnect by themselves from then on."""
         if not is_in_task():  # A task's requests wait for the cluster instead.
+            _await_lookups(self.settings.addrs)  # As with other brokers, the timeout excludes DNS.
             with kombu_errors():
                 self.cluster.client.call(_PING, {})
         return self
