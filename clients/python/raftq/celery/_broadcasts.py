@@ -152,7 +152,7 @@ class Broadcaster:
             self._listeners.get(queue, set()).discard(listener)
 
     def _follow(self, queue: str, position: dict[str, int]) -> None:
-        with Client(self._cluster.settings.addrs, token=self._cluster.settings.token) as client:
+        with self._cluster.new_client() as client:
             feed = _Feed(client, queue, position)
             while self._has_listeners(queue):
                 try:

@@ -22,7 +22,7 @@ from ._broadcasts import BROADCASTS, EVENTS, REPLIES
 from ._cluster import kombu_errors
 from ._consumer import JobConsumer
 from ._intake import Delivery
-from ._messages import Envelope, decoded_body, task_fields, to_message, valid_name
+from ._messages import REVOKED, Envelope, decoded_body, task_fields, to_message, valid_name
 from ._routing import Binding
 
 if TYPE_CHECKING:
@@ -296,12 +296,11 @@ class Channel(StdChannel):  # type: ignore[misc]
         message.delivery_info["redelivered"] = delivery.is_redelivered
         if _retries.delay_ms(message.headers) > _history.SKEW_MS:
             message.headers["eta"] = None  # The cluster decides, as after `raftq run-now`.
-        if _jobs.REVOKED in job.meta:
+        if REVOKED in job.meta:
             if not self.discards_revoked(job.meta["task"]):
                 delivery.finish(Report(b"revoked"))
                 return False
             revoked.add(message.headers["id"])
-            message.headers["expires"] = None
         delivery.is_delivered = True
         if no_ack:
             delivery.finish(Report())

@@ -86,6 +86,12 @@ class Cluster:
         """The client that submits and reads."""
         return self._task_client if is_in_task() else self._client
 
+    def new_client(self) -> Client:
+        """Returns a client that starts at the known leader, since another node may be silent."""
+        client = Client(self.settings.addrs, token=self.settings.token)
+        client._leader = self.client._leader
+        return client
+
 
 def is_in_task() -> bool:
     request = current_task.request if current_task else None

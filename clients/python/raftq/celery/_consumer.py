@@ -9,15 +9,8 @@ from collections.abc import Callable
 
 from celery.exceptions import WorkerShutdown
 
-from .._core import (
-    PERMISSION_DENIED,
-    TRY_SECONDS,
-    WORKER_QUEUES_MAX,
-    WORKER_SLOTS_MAX,
-    RaftqError,
-    Report,
-    log,
-)
+from .. import _core
+from .._core import TRY_SECONDS, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, RaftqError, Report, log
 from . import _history, _jobs
 from ._cluster import Cluster, in_background, rejection
 from ._inbox import Inbox
@@ -175,7 +168,7 @@ class JobConsumer:
             if not isinstance(error, RaftqError):
                 raise error or WorkerShutdown(0)  # after `raftq worker drain`
             added = intake.queues - self._permitted
-            if not (error.code == PERMISSION_DENIED and self._permitted and added):
+            if not (error.code == _core.PERMISSION_DENIED and self._permitted and added):
                 raise rejection(error) from error
             # One mistyped `add_consumer` must not stop every worker.
             named = added & set(str(error).split()[-1:])  # The error ends with the queue.

@@ -8,21 +8,11 @@ from typing import Any
 
 from kombu.utils.functional import maybe_list
 
-from .._core import (
-    ALREADY_EXISTS,
-    JOB_BYTES_MAX,
-    LIST_JOBS_MAX,
-    NOT_FOUND,
-    SUBMIT_JOB,
-    TRY_SECONDS,
-    RaftqError,
-    Refused,
-    log,
-    submit_body,
-)
+from .. import _core
+from .._core import JOB_BYTES_MAX, SUBMIT_JOB, TRY_SECONDS, RaftqError, Refused, log, submit_body
 from . import _retries
 from ._cluster import Cluster
-from ._messages import Envelope, check_size, encode, eta_ms, hashed_id, job_id, task_fields
+from ._messages import REVOKED, Envelope, check_size, encode, eta_ms, hashed_id, job_id, task_fields
 
 PRIORITY_MAX = 9
 # How often a job is retried after it has lost its process. Every other failure is final.
@@ -30,8 +20,6 @@ CRASH_RETRIES = 2
 META_CHARS_MAX = 160
 # How long a node waits for the rest of a frame.
 UPLOAD_MAX_S = 30.0
-# The metadata of a job that only tells a worker to announce a revoked task.
-REVOKED = "celery_revoked"
 
 
 def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
@@ -75,7 +63,7 @@ def _submit(cluster: Cluster, body: dict[str, Any]) -> bool:
         # The cluster also remembers the id of a purged job for a while, without its payload.
         return bool(cluster.client.get(body["id"])["body"] == body["body"])
     except Refused as error:
-        if error.code in (ALREADY_EXISTS, NOT_FOUND):
+        if error.code in (_core.ALREADY_EXISTS, _core.NOT_FOUND):
             return False
         raise
 
@@ -100,7 +88,7 @@ def purge(cluster: Cluster, queue: str) -> int:
     _, pending = counts(cluster, queue)
     total = 0
     while total < pending:
-        jobs = cluster.client.list("pending", queue, limit=LIST_JOBS_MAX)
+        jobs = cluster.client.list("pending", queue, limit=_core.LIST_JOBS_MAX)
         results = cluster.client.cancel(job["id"] for job in jobs).values()
         if not (count := sum(not isinstance(each, RaftqError) for each in results)):
             break
@@ -116,24 +104,31 @@ def revoke(cluster: Cluster, command: dict[str, Any]) -> None:
     if command.get("method") != "revoke" or command.get("destination") or command.get("pattern"):
         return
     ids = {job_id(each): each for each in maybe_list(command["arguments"].get("task_id")) or ()}
-    notices = {
-        each: _notice(cluster.client.get(each), ids[each])
-        for each, job in cluster.client.wait(ids, timeout=0).items()
-        if not isinstance(job, RaftqError) and job["status"] == "pending"
-        if (meta := job.get("options", {}).get("meta", {})).get("celery_id")
-        if "celery_group" not in meta
-    }
-    cancelled = [it for it, end in cluster.client.cancel(notices).items() if isinstance(end, dict)]
-    for result in cluster.client.submit_batch(notices[each] for each in cancelled):
+    notices = {it: _notice(cluster.client.get(it), ids[it]) for it in _pending(cluster, [*ids])}
+    # Reading them takes time, and a cancel would terminate a task that has started meanwhile.
+    ends = cluster.client.cancel(_pending(cluster, [*notices])).items()
+    cancelled = [notices[each] for each, end in ends if not isinstance(end, RaftqError)]
+    for result in cluster.client.submit_batch(cancelled):
         if isinstance(result, RaftqError):
             log.warning("a task is revoked, but no worker may send task_revoked: %s", result)
 
 
+def _pending(cluster: Cluster, ids: list[bytes]) -> list[bytes]:
+    return [
+        each
+        for each, job in cluster.client.wait(ids, timeout=0).items()
+        if not isinstance(job, RaftqError) and job["status"] == "pending"
+        if (meta := job.get("options", {}).get("meta", {})).get("celery_id")
+        if "celery_group" not in meta
+    ]
+
+
 def _notice(job: dict[str, Any], task_id: object) -> dict[str, Any]:
-    """Returns a copy of a task that has expired, so that no version of the worker runs it."""
+    """Returns a copy of a task without the key `body`, so that an older worker cannot run it."""
     envelope, meta = json.loads(job["body"]["payload"]), {**job["options"]["meta"], REVOKED: "1"}
-    envelope["headers"].update(id=str(task_id), expires="2000-01-01T00:00:00+00:00")
-    envelope["properties"].pop("raftq_nonce", None)  # This makes room for those headers.
+    envelope[REVOKED] = envelope.pop("body")
+    envelope["headers"].update(id=str(task_id), expires=None)
+    envelope["properties"].pop("raftq_nonce", None)  # This makes room for the new key.
     options = {"priority": PRIORITY_MAX, "meta": meta, "setup": job["options"].get("setup")}
     own_id = hashed_id(REVOKED, job["id"].hex(), str(job["attempt"]))
     return {"job_id": own_id, "queue": job["queue"], "payload": encode(envelope), **options}

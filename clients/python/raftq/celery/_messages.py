@@ -20,6 +20,8 @@ from .._core import JOB_BYTES_MAX, parse_job_id
 Envelope = dict[str, Any]
 
 NAME_CHARS_MAX = 64
+# Marks a job that only announces a revoked task: a key of its metadata, and the key of its body.
+REVOKED = "celery_revoked"
 
 
 class MessageTooLarge(EncodeError, ValueError):  # type: ignore[misc]
@@ -28,7 +30,7 @@ class MessageTooLarge(EncodeError, ValueError):  # type: ignore[misc]
 
 def encode(envelope: Envelope) -> bytes:
     """Returns JSON. A body that is text stays readable in the web UI."""
-    body = envelope["body"]
+    body = envelope.get("body", "")
     if not isinstance(body, str):
         try:
             envelope = {**envelope, "body": bytes(body).decode()}
@@ -50,7 +52,7 @@ def check_size(payload: bytes) -> bytes:
 
 def to_message(envelope: Envelope, channel: object, tag: str) -> Any:
     """Builds a message from decoded JSON. Raises an exception if that has the wrong shape."""
-    body = envelope["body"]
+    body = envelope[REVOKED if REVOKED in envelope else "body"]
     merged = {**envelope["properties"], "delivery_tag": tag}
     merged.pop("raftq_nonce", None)  # A message that is published again needs a new one.
     merged["delivery_info"] = dict(merged["delivery_info"])

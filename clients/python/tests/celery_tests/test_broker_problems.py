@@ -3,12 +3,16 @@
 import datetime
 import os
 import signal
+import tarfile
 import time
 import unittest
+from pathlib import Path
+from unittest import mock
 
 import celery
 from celery.exceptions import WorkerLostError
 from celery_support import DEADLINE_S, Shop, unique, until, value
+from raftq import Client
 from raftq.celery import MessageTooLarge
 
 SHORT_LEASE_S = 6
@@ -235,6 +239,30 @@ class Problems(unittest.TestCase):
         self.assertEqual(value(shop.send("total", [1])), 1)
         self.assertEqual((shop.revoked(), shop.all_runs()), (expected, []))
         self.assertEqual((unheard.state, shop.client.list("failed")), ("REVOKED", []))
+
+    def test_worker_of_0_4_0_runs_no_revoked_task(self):
+        shop = self.start()
+        released = Path(__file__).parents[4] / "tests/released/87a25dc/packages.tar.gz"
+        with tarfile.open(released) as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(shop.folder)
+        shop.app.control.revoke([shop.send(task, task).id for task in ("buffered", "note")])
+        shop.worker("-P", "solo", PYTHONPATH=str(shop.folder / "python"))
+        self.assertEqual((value(shop.send("total", [1])), shop.all_runs()), (1, []))
+
+    def test_revoke_spares_a_task_that_starts_while_it_reads_the_jobs(self):
+        shop, get = self.start(), Client.get
+        result = shop.send("hold", "started")
+
+        def get_slowly(client, job):
+            shop.worker()
+            until(lambda: shop.runs("started"), "the task starts")
+            return get(client, job)
+
+        with mock.patch.object(Client, "get", get_slowly):
+            result.revoke()
+        shop.open("started")
+        shop.ended(result, "completed")
 
     def test_revoke_of_a_prefetched_task_holds_through_a_restart(self):
         shop = self.start()

@@ -4,6 +4,7 @@ import contextlib
 import functools
 import os
 import signal
+import socket
 import sys
 import threading
 import time
@@ -17,7 +18,7 @@ from celery.utils import worker_direct
 from celery_support import DEADLINE_S, Shop, support, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
-from raftq.celery import _bootstep, _broadcasts, _consumer
+from raftq.celery import _bootstep, _broadcasts, _cluster, _consumer
 from raftq.celery._routing import Binding
 
 
@@ -245,6 +246,34 @@ class Separate(unittest.TestCase):
                 dispatcher.send("worker-heartbeat")
             self.assertEqual(len(list(feed.poll())), 1)
         self.assertEqual(len(waits), 1)
+
+    def test_subscribers_avoid_a_silent_node(self):
+        shop = self.start()
+        silent = shop.enter_context(socket.create_server(("127.0.0.1", 0)))
+        silent.setblocking(False)
+        urls = [f"raftq://127.0.0.1:{silent.getsockname()[1]}", shop.url]
+        cluster = _cluster.Cluster(_cluster.Settings.parse(urls, {}))
+        position = _broadcasts._now(shop.enter_context(cluster.client))
+        with contextlib.suppress(BlockingIOError):  # The search for the leader may have tried it.
+            silent.accept()[0].close()
+        with mock.patch.object(_broadcasts, "WATCH_MS", 1):
+            for _ in range(20):
+                feed = _broadcasts._Feed(shop.enter_context(cluster.new_client()), "q", position)
+                self.assertEqual([*feed.poll(), *feed.poll()], [])
+        self.assertRaises(BlockingIOError, silent.accept)
+
+    def test_connection_timeout_excludes_a_slow_lookup(self):
+        shop, real = self.start(), socket.getaddrinfo
+        url = shop.url.replace("127.0.0.1", "slow.test")
+        app = shop.new_app(url=url, broker_connection_timeout=1)
+
+        def look_up(_name, *rest):
+            time.sleep(2)
+            return real("127.0.0.1", *rest)
+
+        with mock.patch("socket.getaddrinfo", look_up):
+            result = app.tasks["note"].apply_async(["slow"], retry=False)
+        self.assertEqual(shop.job(result)["status"], "pending")
 
     def test_only_a_fanout_queue_without_auto_delete_logs_a_warning(self):
         shop, exchange = self.start(), kombu.Exchange("orders", type="fanout")
