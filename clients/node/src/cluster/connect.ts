@@ -137,6 +137,10 @@ export class NodeAgent extends Agent {
     this.#credentials = credentials;
   }
 
+  closeIdle(): void {
+    for (const socket of Object.values(this.freeSockets).flat()) socket?.destroy();
+  }
+
   override createConnection(
     { host, port }: ClientRequestArgs,
     done?: (error: Error | null, socket: Duplex) => void,

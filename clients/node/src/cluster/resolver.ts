@@ -41,6 +41,12 @@ async function resolve(host: string): Promise<LookupAddress[]> {
   return addresses;
 }
 
+/** Returns whether a connection to this host is waiting for its first lookup. */
+export function isUnresolved(host: string): boolean {
+  const entry = entries.get(host);
+  return entry?.pending !== undefined && !entry.addresses;
+}
+
 /** Looks up the names before they are needed. Never rejects, because a connection tries again. */
 export async function prefetch(hosts: string[]): Promise<void> {
   await Promise.allSettled(hosts.filter((host) => !isIP(host)).map(resolve));

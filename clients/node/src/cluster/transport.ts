@@ -9,7 +9,7 @@ import {
 } from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
 import { DirectConnection, type Exchange, RESPONSE_BYTES_MAX } from './direct.js';
-import { prefetch } from './resolver.js';
+import { isUnresolved, prefetch } from './resolver.js';
 import { Semaphore } from './semaphore.js';
 
 /** Maximum concurrent requests, not counting long polls. Further requests wait in order. */
@@ -17,6 +17,9 @@ const REQUESTS_MAX = 64;
 
 /** Time for one node's response. It doubles after each timeout, in case the cluster is slow. */
 const RESPONSE_MS = 2500;
+
+/** Half of 1 Mbit/s. A slower worker may time out while it reports a large result. */
+const SLOW_BYTES_PER_MS = 64;
 
 // The pause between tries doubles from the first to the second value.
 const PAUSE_MS = 10;
@@ -40,8 +43,10 @@ export interface RequestOptions {
   isUrgent?: boolean;
   /** The request changes nothing, although it is not a GET. */
   isRead?: boolean;
-  /** The response can be large, so only a pause in its transfer is a timeout. */
+  /** The response can be large, so its transfer may outlast the request's timeout. */
   isLarge?: boolean;
+  /** Each try gets the time that so many bytes take on a slow link. */
+  uploadBytes?: number;
   /** A POST without a `signal` that is repeated all the time, and may use a `DirectConnection`. */
   isFrequent?: boolean;
   /** Called after each try that may have taken effect. */
@@ -55,7 +60,8 @@ interface Message {
   encodeBody: () => Buffer | undefined;
   signal: AbortSignal | undefined;
   isRead: boolean;
-  isLarge: boolean;
+  /** Until then, only a pause in the transfer of a response is a timeout. */
+  transferEnd: number;
   isFrequent: boolean;
   onUnknown: (() => void) | undefined;
 }
@@ -151,6 +157,8 @@ export class Transport {
   readonly #direct = new Map<Address, DirectConnection | 'opening'>();
   /** The index of the node that gets the next request. */
   #current = 0;
+  /** When the first aborted try began that this node has left unanswered, with all later ones. */
+  #silentSince: number | undefined;
 
   constructor(connection: Connection, warn: (message: string) => void) {
     this.warn = warn;
@@ -169,6 +177,16 @@ export class Transport {
   /** Sends further requests to the next node. */
   rotate(): void {
     this.#current = (this.#current + 1) % this.#connection.addresses.length;
+    this.#silentSince = undefined;
+  }
+
+  /** Makes further requests open new connections, because the idle ones may have gone silent. */
+  closeIdle(): void {
+    this.#nodeAgent.closeIdle();
+    this.#urlAgent.closeIdle();
+    for (const direct of this.#direct.values()) {
+      if (direct !== 'opening' && direct.isIdle) direct.close();
+    }
   }
 
   /** Closes all connections, and fails the requests that use them. */
@@ -180,12 +198,15 @@ export class Transport {
 
   /** Returns the JSON response. `path` is relative to `/api/v1/`. */
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
-    const { waitMs = 0, timeoutMs = this.#connection.requestMs, isUrgent, signal } = options;
+    const { timeoutMs = this.#connection.requestMs, uploadBytes = 0, isUrgent, signal } = options;
+    const waitMs = (options.waitMs ?? 0) + Math.floor(uploadBytes / SLOW_BYTES_PER_MS);
     const deadline = performance.now() + timeoutMs + waitMs;
     const { body, isRead = method === 'GET', onUnknown } = options;
     const { isLarge = false, isFrequent = false } = options;
     const encodeBody = bodyEncoder(body);
-    const message = { method, path, encodeBody, signal, isRead, isLarge, isFrequent, onUnknown };
+    const transferEnd = isLarge ? Infinity : deadline;
+    const message =
+      { method, path, encodeBody, signal, isRead, transferEnd, isFrequent, onUnknown };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
@@ -215,8 +236,13 @@ export class Transport {
       const index = this.#current;
       const address = addresses[index] as Address;
       const { token } = this.#credentials;
-      const timeoutMs = Math.min(waitMs + responseMs, deadline - performance.now());
+      const began = performance.now();
+      const timeoutMs = Math.min(waitMs + responseMs, deadline - began);
       const exchange = await this.#exchange(address, token, message, Math.max(1, timeoutMs));
+      if (this.#current === index) {
+        if (!('error' in exchange)) this.#silentSince = undefined;
+        else if (message.signal?.aborted) this.#noteAborted(began);
+      }
       message.signal?.throwIfAborted();
       const outcome = interpret(exchange);
       if (!(outcome instanceof RaftqError)) return outcome;
@@ -231,9 +257,11 @@ export class Transport {
       if (!isTemporary(outcome.code)) {
         throw new RaftqError(outcome.code, outcome.message, { unknown });
       }
-      failures.set(address.text, outcome.message);
+      const { host, text } = address;
+      const lookup = `no response from a name server to the lookup of ${host}`;
+      failures.set(text, isUnresolved(host) ? lookup : outcome.message);
       if ('error' in exchange && exchange.isTimeout) responseMs *= 2;
-      if ('error' in exchange && exchange.error instanceof TlsFailure) untrusted.add(address.text);
+      if ('error' in exchange && exchange.error instanceof TlsFailure) untrusted.add(text);
       // Concurrent requests that fail on the same node move on by one node in total.
       if (this.#current === index) this.rotate();
 
@@ -243,11 +271,17 @@ export class Transport {
       if (performance.now() + pauseMs >= outageEnd || untrusted.size === addresses.length) {
         const reasons = [...failures].map(([node, reason]) => `${node}: ${reason}`).join('; ');
         const effect = unknown ? '; the request may have taken effect' : '';
-        const text = `no node accepted the request (${reasons})${effect}`;
-        throw new RaftqError(outcome.code, text, { unknown });
+        const summary = `no node accepted the request (${reasons})${effect}`;
+        throw new RaftqError(outcome.code, summary, { unknown });
       }
       await sleep(pauseMs);
     }
+  }
+
+  /** Leaves a frozen node even if callers abort every try before it can time out. */
+  #noteAborted(began: number): void {
+    if (this.#silentSince === undefined) this.#silentSince = began;
+    else if (performance.now() - this.#silentSince >= RESPONSE_MS) this.rotate();
   }
 
   /** Opens a direct connection in the background. Until it is there, requests use `node:http`. */
@@ -264,7 +298,7 @@ export class Transport {
   #exchange(
     address: Address,
     token: string | undefined,
-    { method, path, encodeBody, signal, isLarge, isFrequent }: Message,
+    { method, path, encodeBody, signal, transferEnd, isFrequent }: Message,
     timeoutMs: number,
   ): Promise<Exchange> {
     const { host, port, prefix } = address;
@@ -296,7 +330,8 @@ export class Transport {
       };
       const abort = () => fail('aborted');
       // If the event loop was blocked, first read a response that has arrived meanwhile.
-      const timer = setTimeout(() => setImmediate(fail, 'no response in time', true), timeoutMs);
+      const expire = () => setImmediate(fail, 'no response in time', true);
+      let timer = setTimeout(expire, timeoutMs);
       signal?.addEventListener('abort', abort);
       request.on('error', fail);
       // The agent hands over only connected sockets.
@@ -316,7 +351,11 @@ export class Transport {
         let bytes = 0;
         response.on('error', fail);
         response.on('data', (chunk: Buffer) => {
-          if (isLarge && !state.isSettled) timer.refresh();
+          const leftMs = Math.min(timeoutMs, transferEnd - performance.now());
+          if (!state.isSettled) {
+            clearTimeout(timer);
+            timer = setTimeout(expire, Math.max(1, leftMs));
+          }
           bytes += chunk.length;
           if (bytes > RESPONSE_BYTES_MAX) fail('the response is too large');
           else chunks.push(chunk);

@@ -24,6 +24,9 @@ const TICK_MS = 50;
 
 const HEARTBEAT_MS = 500;
 
+/** After this silence, two heartbeats are unanswered, and the next uses a new connection. */
+const RECONNECT_MS = 2.5 * HEARTBEAT_MS;
+
 /** Short, because the node sends heartbeats during a long poll, even for a frozen worker. */
 const RESERVE_WAIT_MS = 1000;
 
@@ -94,6 +97,7 @@ export class Protocol {
   #renewedAt = 0;
   #heartbeatDue = 0;
   #isHeartbeatPending = false;
+  #wasSilent = false;
   #askDue = 0;
   #lastPulse = performance.now();
   #lastWarning = -Infinity;
@@ -409,6 +413,10 @@ export class Protocol {
     // A frozen node accepts requests, but never responds. The earlier heartbeat stays in flight, in
     // case the node is only slow.
     if (this.#isHeartbeatPending) this.#transport.rotate();
+    // A NAT router that restarts forgets every connection.
+    const isSilent = this.#silenceMs() >= RECONNECT_MS;
+    if (isSilent && !this.#wasSilent) this.#transport.closeIdle();
+    this.#wasSilent = isSilent;
     this.#isHeartbeatPending = true;
     const { incarnation } = session;
     const body = { incarnation, jobs: this.#attempts.held(), draining: this.#isDraining() };

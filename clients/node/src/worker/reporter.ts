@@ -173,7 +173,7 @@ export class Reporter {
   async #send(batch: Pending[]): Promise<void> {
     let verdicts: Verdict[];
     try {
-      verdicts = await this.#request(batch.map((each) => each.report));
+      verdicts = await this.#request(batch);
     } catch (error) {
       if (!(error instanceof RaftqError)) throw error;
       if (!isRetryable(error.code) && batch.length > 1) {
@@ -192,12 +192,13 @@ export class Reporter {
     this.#queue.push(...again);
   }
 
-  async #request(jobs: Report[]): Promise<Verdict[]> {
+  async #request(batch: Pending[]): Promise<Verdict[]> {
     type Results = { jobs: Verdict[]; reserved?: Assignment[] };
     const refill = this.canRefill ? this.#owner.refill() : undefined;
     try {
-      const body = { jobs, reserve: refill?.request };
-      const options = { body, isUrgent: true, isFrequent: true };
+      const body = { jobs: batch.map((each) => each.report), reserve: refill?.request };
+      const uploadBytes = batch.reduce((sum, each) => sum + each.bytes, 0);
+      const options = { body, uploadBytes, isUrgent: true, isFrequent: true };
       const results = await this.#transport.request<Results>('POST', this.#path, options);
       refill?.receive(results.reserved ?? []);
       return results.jobs;
@@ -205,7 +206,7 @@ export class Reporter {
       const isInvalid = error instanceof RaftqError && error.code === 'INVALID_ARGUMENT';
       if (!refill || !isInvalid || !error.message.includes('reserve')) throw error;
       this.#oldNodeUntil = performance.now() + OLD_NODE_MS;
-      return this.#request(jobs);
+      return this.#request(batch);
     }
   }
 

@@ -1,0 +1,90 @@
+// Links that are slow or go silent.
+
+import assert from 'node:assert/strict';
+import { promises as dns } from 'node:dns';
+import { once } from 'node:events';
+import { type AddressInfo, type Socket, connect, createServer } from 'node:net';
+import { type TestContext, after, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { App } from 'raftq';
+
+import { Cluster, latch, quiet, serve, stopAll, until, work } from './support.mjs';
+
+after(stopAll);
+const [node = ''] = (await Cluster.start(1)).addrs;
+
+/** A TCP proxy to the node. `silence` drops all further data of the open connections. */
+async function startLink(t: TestContext, bytesPerMs = Infinity) {
+  const [sockets, silent] = [new Set<Socket>(), new Set<Socket>()];
+  const link = { bytes: 0, sockets, silence: () => sockets.forEach((it) => silent.add(it)) };
+  const carry = async (from: Socket, to: Socket) => {
+    sockets.add(from.on('error', () => undefined));
+    for await (const chunk of from as AsyncIterable<Buffer>) {
+      link.bytes += chunk.length;
+      if (bytesPerMs < Infinity) await sleep(chunk.length / bytesPerMs);
+      if (!silent.has(from)) to.write(chunk);
+    }
+  };
+  const server = createServer((near) => {
+    const far = connect(Number(node.split(':')[1]), '127.0.0.1');
+    const close = () => [near, far].forEach((it) => it.destroy());
+    Promise.race([carry(near, far), carry(far, near)]).then(close, close);
+  }).listen(0, '127.0.0.1').unref();
+  await once(server, 'listening');
+  t.signal.addEventListener('abort', () => sockets.forEach((it) => it.unref()));
+  return Object.assign(link, { address: `127.0.0.1:${(server.address() as AddressInfo).port}` });
+}
+
+test('calls leave a frozen node, although each is aborted before it times out', async (t) => {
+  const frozen = await serve(() => undefined);
+  t.after(frozen.close);
+  const worker = new App({ addrs: node, logger: quiet });
+  const { id } = await worker.task('one', { queue: 'aborted' }, () => 1).submit();
+  work(t, worker);
+  const job = new App({ addrs: [frozen.address, node] }).job(id);
+  await until('a result', () => job.result({ signal: AbortSignal.timeout(1000) }).catch(() => 0));
+});
+
+test('an error names a lookup that gets no response', async (t) => {
+  t.mock.method(dns, 'lookup', () => new Promise(() => undefined));
+  const app = new App({ addrs: 'silent.invalid:7101', requestTimeout: 300 });
+  await assert.rejects(app.declare('one').submit(), /name server.*silent\.invalid/);
+});
+
+test('a large result crosses 1 Mbit/s once in each direction', async (t) => {
+  const link = await startLink(t, 125);
+  const app = new App({ addrs: link.address, logger: quiet });
+  const fill = app.task('fill', { queue: 'slow' }, (size: number) => 'x'.repeat(size));
+  work(t, app);
+  const job = await fill.submit(420_000);
+  await new App({ addrs: node }).job(job.id).result();
+  assert.equal((await job.result()).length, 420_000);
+  // A job's JSON has the result under two keys.
+  assert.ok(link.bytes < 3.5 * 420_000, `${link.bytes} bytes`);
+});
+
+test('a worker keeps its jobs when many idle connections go silent', async (t) => {
+  const link = await startLink(t);
+  const app = new App({ addrs: link.address, logger: quiet });
+  const [together, finish] = [latch(), latch()];
+  const direct = new App({ addrs: node }).declare('hold', { queue: 'silent' });
+  let starts = 0;
+  app.task('hold', { queue: 'silent' }, async (_: unknown, job) => {
+    if (++starts === 16) together.open();
+    await together.opened;
+    // Concurrent requests leave a connection each.
+    job.progress(50);
+    await finish.opened;
+    return job.signal.aborted;
+  });
+  work(t, app, { slots: 16 });
+  const jobs = await Promise.all(Array.from({ length: 16 }, () => direct.submit()));
+  for (const job of jobs) await until('progress', async () => (await job.info()).progress);
+  link.silence();
+  const leaseEnd = performance.now() + 3000;
+  await until('the end of the lease', () => performance.now() > leaseEnd);
+  finish.open();
+  for (const job of jobs) assert.equal(await job.result(), false);
+  assert.equal(starts, 16);
+});
