@@ -9,6 +9,7 @@ use crate::client::call::known_nodes::Addr;
 use crate::client::client::Client;
 use crate::client::clock;
 use crate::net::output_source::{FullOutputs, Outputs, Printed};
+use crate::transport::tls::Connector;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::wire::output::full::Chunk;
@@ -46,9 +47,28 @@ const RELAY_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 pub(super) struct NodeOutputs {
-    pub(super) live: Live,
-    pub(super) files: OutputFiles,
-    pub(super) client: Client,
+    live: Live,
+    files: OutputFiles,
+    client: Client,
+}
+
+impl NodeOutputs {
+    /// Relays with the node's own rights. The client of the built-in worker may not read output.
+    pub(super) fn new(
+        live: Live,
+        files: OutputFiles,
+        addrs: &[String],
+        tls: Option<Connector>,
+    ) -> Result<Self, String> {
+        let client = Client::builder()
+            .seeds(addrs.iter().cloned())
+            .name(concat!("raftq output/", env!("CARGO_PKG_VERSION")))
+            .encryption(tls)
+            .local_auth(true)
+            .build()
+            .map_err(|error| error.to_string())?;
+        Ok(Self { live, files, client })
+    }
 }
 
 impl FullOutputs for NodeOutputs {

@@ -355,11 +355,12 @@ impl Node {
         };
         let repairs = Arc::clone(&raft_thread.repairs);
         let ended = spawn_raft(raft_thread)?;
-        let host = NodeHost::new(&place.addrs, connector, Arc::clone(&shared))?;
+        let host = NodeHost::new(&place.addrs, connector.clone(), Arc::clone(&shared))?;
         let is_retired = Arc::clone(&host.is_retired);
-        let (files, client) = (equipment.files.clone(), host.new_client());
-        let janitor = Janitor::start(files.clone(), client.clone(), name);
-        full_output::enable(net.ctx(), Arc::new(NodeOutputs { live: live.clone(), files, client }));
+        let files = equipment.files.clone();
+        let janitor = Janitor::start(files.clone(), host.new_client(), name);
+        let outputs = NodeOutputs::new(live.clone(), files, &place.addrs, connector)?;
+        full_output::enable(net.ctx(), Arc::new(outputs));
         let worker = start_worker(&config, &place.addrs, host, notices_out, live, equipment)?;
         let socket = open_socket(&config.data, &net);
         log::info!("node {} listens on {}", config.id, config.listen);
