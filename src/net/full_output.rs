@@ -105,7 +105,7 @@ async fn from_worker(
             None if output.running && !is_command => {
                 Chunk { from, bytes: Bytes::new(), layout: None }
             }
-            None => return Err(unavailable(&"it is not connected")),
+            None => return Err(unavailable(&"it is not connected, or its link is too slow")),
         },
     };
     (output.from, output.bytes, output.layout) = (chunk.from, chunk.bytes, chunk.layout);

@@ -27,6 +27,9 @@ pub(super) const WAIT_MS_MAX: u64 = 3000;
 /// How long a worker may take to answer, in addition to the read's wait.
 const ANSWER_TIME: Duration = Duration::from_millis(1500);
 
+/// The same for the full output, of which an older worker sends 256 KiB even on a slow link.
+const FULL_ANSWER_TIME: Duration = Duration::from_millis(3500);
+
 /// A worker counts as polling for this long after a poll has ended.
 const POLL_GAP: Duration = Duration::from_secs(2);
 
@@ -199,7 +202,8 @@ impl OutputRelay {
             state.reads.insert(ticket, PendingRead { worker, read, delivery, answer });
         }
         let _ticket = Ticket { relay: self, ticket };
-        timeout(wait + ANSWER_TIME, answered.recv()).await.ok()?.ok()
+        let answer_time = if full { FULL_ANSWER_TIME } else { ANSWER_TIME };
+        timeout(wait + answer_time, answered.recv()).await.ok()?.ok()
     }
 }
 

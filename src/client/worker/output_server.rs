@@ -2,7 +2,7 @@
 //! `SERVE_OUTPUT`).
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -12,6 +12,7 @@ use crate::client::call::known_nodes::Addr;
 use crate::client::client::{CallOptions, Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::error::Error;
+use crate::jobs::output_layout::Layout;
 use crate::tasks;
 use crate::types::WorkerId;
 use crate::wire::message::{Code, Reply, Request, WAIT_MS_MAX};
@@ -24,7 +25,19 @@ const READS_MAX: usize = 1024;
 const CALL_TIME: Duration = Duration::from_secs(6);
 
 /// Timeout of an answer. The reader has given up by then.
-const ANSWER_TIME: Duration = Duration::from_secs(2);
+const ANSWER_TIME: Duration = Duration::from_secs(4);
+
+/// The answers in flight should arrive within this time, which is half of what a leader allows.
+const TRANSFER_MS: usize = 750;
+
+/// The initial and smallest [`Window`]. It takes a quarter of a second at 1 Mbit/s.
+const WINDOW_BYTES_MIN: usize = 32 << 10;
+
+/// A [`Window`] grows to at most this multiple of the bytes that were in flight.
+const WINDOW_GROWTH: usize = 4;
+
+/// An answer may have this much output even if the [`Window`] is full.
+const PIECE_BYTES_MIN: usize = 4 << 10;
 
 /// The pause after a failed poll doubles from the first of these values to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -64,7 +77,8 @@ async fn run(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) ->
         // Answers have their own connection, so that they never delay a heartbeat. It is opened
         // for the first answer.
         let (answers, worker) = (client.sibling(), worker.clone());
-        let reader = Arc::new(Reader { answers, worker, source: Arc::clone(&source) });
+        let (source, window) = (Arc::clone(&source), Mutex::default());
+        let reader = Arc::new(Reader { answers, worker, source, window });
         // A deposed or frozen leader would hold the poll until it times out.
         futures::select_biased! {
             never = keep_polling(&client, &reader).fuse() => return never,
@@ -121,15 +135,104 @@ struct Reader {
     answers: Client,
     worker: WorkerId,
     source: Arc<dyn OutputSource>,
+    window: Mutex<Window>,
 }
 
 impl Reader {
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn answer(self: Arc<Self>, read: OutputRead) {
-        let answer = Some(Box::new(self.source.read(&read).await));
+        let mut answer = self.source.read(&read).await;
+        let transfer = self.window().begin(answer.bytes.len());
+        truncate(&mut answer, transfer.bytes);
+        let answer = Some(Box::new(answer));
         let request = Request::ServeOutput { worker: self.worker.clone(), answer, wait_ms: 0 };
-        let until = clock::now().after(ANSWER_TIME);
-        if let Err(error) = self.answers.call_until(request, None, until).await {
+        let began = clock::now();
+        if let Err(error) = self.answers.call_until(request, None, began.after(ANSWER_TIME)).await {
             log::debug!("cannot send the output of job {}: {error}", read.job);
         }
+        self.window().end(transfer, clock::now().since(began));
+    }
+}
+
+fn truncate(answer: &mut OutputAnswer, bytes: usize) {
+    if bytes < answer.bytes.len() {
+        answer.bytes.truncate(bytes);
+        answer.over = false;
+        answer.layout = answer.layout.as_ref().map(|layout| {
+            Layout::new(layout.split(&answer.bytes).map(|(span, part)| (span, part.len())))
+        });
+    }
+}
+
+/// Limits the output in flight to what the link carries in time. The leader discards a late answer,
+/// and its reader requests the same bytes again.
+#[derive(Debug, Default)]
+struct Window {
+    bytes: usize,
+    in_flight: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    bytes: usize,
+    /// These bytes and those before them on the link.
+    in_flight: usize,
+}
+
+impl Window {
+    fn begin(&mut self, wanted: usize) -> Transfer {
+        let room = self.bytes.max(WINDOW_BYTES_MIN).saturating_sub(self.in_flight);
+        let bytes = wanted.min(room.max(PIECE_BYTES_MIN));
+        self.in_flight += bytes;
+        Transfer { bytes, in_flight: self.in_flight }
+    }
+
+    fn end(&mut self, Transfer { bytes, in_flight }: Transfer, took: Duration) {
+        self.in_flight -= bytes;
+        let took_ms = usize::try_from(took.as_millis()).unwrap_or(usize::MAX).max(1);
+        let carried = in_flight.saturating_mul(TRANSFER_MS) / took_ms;
+        // A small answer that was in time says nothing about the limit of the link.
+        self.bytes = match took_ms <= TRANSFER_MS {
+            true => self.bytes.max(carried.min(in_flight.saturating_mul(WINDOW_GROWTH))),
+            false => self.bytes.min(carried),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::output::relay::ANSWER_BYTES_MAX;
+
+    /// Lets the readers read at once, and returns the bytes and milliseconds of their round.
+    fn round(window: &mut Window, readers: usize, bytes_per_ms: usize) -> (usize, u64) {
+        let transfers: Vec<_> = (0..readers).map(|_| window.begin(ANSWER_BYTES_MAX)).collect();
+        let took_ms = |bytes: usize| 80 + (bytes / bytes_per_ms) as u64;
+        let total = window.in_flight;
+        for transfer in transfers {
+            window.end(transfer, Duration::from_millis(took_ms(transfer.in_flight)));
+        }
+        (total, took_ms(total))
+    }
+
+    #[test]
+    fn answers_arrive_in_time_at_one_megabit_with_any_readers() {
+        let mut window = Window::default();
+        for readers in [1, 1, 1, 6, 6, 12, 1, 1] {
+            let (_, took_ms) = round(&mut window, readers, 125);
+            assert!((200..1500).contains(&took_ms), "{took_ms} ms for {readers} readers");
+        }
+    }
+
+    #[test]
+    fn pieces_grow_on_a_fast_link_and_shrink_when_it_slows_down() {
+        let mut window = Window::default();
+        let pieces = [(); 3].map(|()| round(&mut window, 1, 100_000).0);
+        assert_eq!(pieces[2], ANSWER_BYTES_MAX, "{pieces:?}");
+        round(&mut window, 1, 125);
+        assert!(round(&mut window, 1, 125).1 < 1500);
     }
 }
