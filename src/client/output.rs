@@ -90,6 +90,8 @@ pub struct OutputReader {
     over: bool,
     /// The node that runs the attempt, if known.
     node: Option<Addr>,
+    /// The leader reads for this reader, which cannot reach the attempt's node.
+    is_relayed: bool,
     /// Whether a node has reported the job's state. Until a node has done so, requests do not wait
     /// for output.
     knows_state: bool,
@@ -121,6 +123,7 @@ impl Client {
             received_bytes: 0,
             over: false,
             node: None,
+            is_relayed: false,
             knows_state: false,
             events: VecDeque::new(),
             emitted: Emitted::default(),
@@ -188,7 +191,13 @@ impl OutputReader {
     async fn ask(&mut self) -> Result<Option<Output>, Error> {
         let wait_ms = if self.follows && self.knows_state { POLL_MS_MAX } else { 0 };
         let (id, fence, from, over) = (self.id, self.fence, self.from, self.over);
-        let request = Request::ReadOutput(ReadOutput { id, fence, from, over, wait_ms });
+        let read = ReadOutput { id, fence, from, over, wait_ms };
+        if self.is_relayed
+            && let Some(output) = self.ask_leader(read.clone()).await
+        {
+            return Ok(Some(output));
+        }
+        let request = Request::ReadOutput(read.clone());
         let now = clock::now();
         let poll = Duration::from_millis(wait_ms);
         let Some(node) = self.node.clone() else {
@@ -198,18 +207,31 @@ impl OutputReader {
             };
             return Ok(Some(*output));
         };
-        match self.client.ask_once(&node, request, now.after(poll + NODE_TIMEOUT)).await {
+        let why = match self.client.ask_once(&node, request, now.after(poll + NODE_TIMEOUT)).await {
             Ok(Reply::Output(output)) => return Ok(Some(*output)),
             Ok(_) => return Err(unexpected_reply()),
-            Err(why) if !self.emitted.lost => {
-                self.emitted.lost = true;
-                self.events.push_back(Heard::Lost { addr: node.to_string(), why });
-            }
-            Err(_) => {}
-        }
+            Err(why) => why,
+        };
         self.node = None;
+        if let Some(output) = self.ask_leader(ReadOutput { wait_ms: 0, ..read }).await {
+            return Ok(Some(output));
+        }
+        if !std::mem::replace(&mut self.emitted.lost, true) {
+            self.events.push_back(Heard::Lost { addr: node.to_string(), why });
+        }
         self.not_before = clock::now().after(POLL_PAUSE);
         Ok(None)
+    }
+
+    /// Reads through the leader. Returns `None` if the leader cannot reach the node either.
+    async fn ask_leader(&mut self, read: ReadOutput) -> Option<Output> {
+        // It can take as long again until a follower forwards the request.
+        let until = clock::now().after(Duration::from_millis(read.wait_ms) + 2 * NODE_TIMEOUT);
+        let reply = self.client.call_until(Request::ReadOutputAtLeader(read), None, until).await;
+        let output = if let Ok(Reply::Output(output)) = reply { Some(*output) } else { None };
+        let output = output.filter(|output| output.source != Source::Elsewhere);
+        self.is_relayed = output.is_some();
+        output
     }
 
     async fn ask_full(&self) -> Result<FullOutput, Error> {

@@ -11,6 +11,7 @@ use futures::future::{Either, select};
 use crate::jobs::access::Pass;
 use crate::jobs::change::Position;
 use crate::jobs::job::{Body, JobView, Status};
+use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::output_source::Printed;
 use crate::net::replica_queries;
 use crate::net::session::{admission, forward};
@@ -83,6 +84,21 @@ pub async fn read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
         Either::Left((Err(refusal), _)) => Reply::Refused(refusal),
         Either::Right(_) => Reply::Refused(admission::stopping()),
     }
+}
+
+/// Like [`read`], but asks the node that runs the job, for a client that cannot reach that node.
+pub(super) async fn read_at_leader(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
+    let request = ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked };
+    let reply = read(Arc::clone(&ctx), pass, request.clone()).await;
+    // A redirect shows that the caller may read the job.
+    if let Reply::Output(output) = &reply
+        && let Some(addr) = &output.addr
+        && let Some(source) = ctx.lanes.output_relay().full_outputs()
+        && let Ok(relayed) = source.ask(addr, Request::ReadOutput(request)).await
+    {
+        return relayed;
+    }
+    reply
 }
 
 /// A request in progress.

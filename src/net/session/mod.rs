@@ -555,7 +555,11 @@ impl Session {
         if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
             self.share(job, reply, bytes, arrived);
-        } else if let Request::ReadOutput(asked) | Request::ReadOutputAtLeader(asked) = request {
+        } else if let Request::ReadOutputAtLeader(asked) = request {
+            let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
+            let reading = job_output::read_at_leader(ctx, pass, asked);
+            tasks::spawn(async move { reply.answer(reading.await.into()) });
+        } else if let Request::ReadOutput(asked) = request {
             let reading = job_output::read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
             tasks::spawn(async move { reply.answer(reading.await.into()) });
         } else if let Request::ReadFullOutput { id, fence, from, relayed } = *request.plain() {
