@@ -20,6 +20,7 @@ use crate::net::listener;
 use crate::net::peer::control::ControlQueue;
 use crate::net::peer::outgoing;
 use crate::net::peer::outgoing::PeerQueue;
+use crate::net::peer::round_trips;
 use crate::net::peer::shortage;
 use crate::net::peer::target::{Target, Wanted};
 use crate::net::shared::{BudgetSizes, Ctx, Lane, NetConfig, Shared, Verdict};
@@ -204,6 +205,7 @@ impl Net {
     pub(crate) fn report_condition(&self, mut condition: Condition) {
         if let Some(links) = &mut condition.links {
             self.ctx.lanes.arrivals.add_to(links);
+            self.ctx.lanes.round_trips.add_to(links, round_trips::now_ms());
         }
         self.links().values().for_each(|link| link.control.report(&condition));
     }

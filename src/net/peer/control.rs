@@ -9,6 +9,7 @@ use async_std::channel::{self, Receiver, Sender};
 use futures::FutureExt;
 
 use crate::net::connection::{self, Frames};
+use crate::net::peer::round_trips;
 use crate::net::peer::target::Target;
 use crate::net::shared::Ctx;
 use crate::types::{DirId, NodeId};
@@ -104,13 +105,17 @@ pub(in crate::net) async fn serve(
     dir: DirId,
 ) -> io::Result<()> {
     let inbox = &ctx.shared.inbox;
-    inbox.condition(node, dir, first);
+    let receive = |condition: Condition| {
+        if let Some(links) = &condition.links {
+            ctx.lanes.round_trips.receive(ctx.config.node, node, links, round_trips::now_ms());
+        }
+        inbox.condition(node, dir, condition);
+    };
+    receive(first);
     loop {
         let frame = connection::next(&mut frames).await.map_err(connection::io_error)?;
         let delivered = match frame.kind {
-            kind::CONDITION => {
-                Condition::from_frame(&frame).map(|it| inbox.condition(node, dir, it))
-            }
+            kind::CONDITION => Condition::from_frame(&frame).map(receive),
             _ => PeerMessage::from_frame(&frame).map(|message| {
                 ctx.metrics().peer_messages_received.raise();
                 if !inbox.peer_message(node, dir, message) {

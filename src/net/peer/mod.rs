@@ -6,5 +6,6 @@ pub mod discovery;
 pub mod duplicate_nodes;
 pub mod incoming;
 pub mod outgoing;
+pub(super) mod round_trips;
 pub mod shortage;
 pub mod target;

@@ -7,6 +7,7 @@ use async_std::channel;
 
 use crate::net::output_relay::OutputRelay;
 use crate::net::peer::arrivals::Arrivals;
+use crate::net::peer::round_trips::RoundTrips;
 use crate::types::{DirId, NodeId};
 
 /// A role that only one connection may hold at a time. The newest one wins.
@@ -31,6 +32,7 @@ pub struct Lanes {
     output_relay: OutputRelay,
     /// What the receiving lanes have received of their next messages.
     pub(in crate::net) arrivals: Arrivals,
+    pub(in crate::net) round_trips: RoundTrips,
 }
 
 impl Lanes {

@@ -29,6 +29,9 @@ const MEMORY_TICKS: u64 = 60_000 / TICK_MS;
 /// This many new leaders within [`MEMORY_TICKS`] are reported.
 const ELECTIONS_MIN: usize = 10;
 
+/// The longest round trip between voters that `docs/operations.md` allows.
+const ROUND_TRIP_MS_MAX: u64 = 100;
+
 const CHECK_MTU: &str = "Small messages pass, so check the MTU, and any VPN, proxy or firewall \
                          between the nodes.";
 
@@ -81,7 +84,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns what this node reports about its links. The caller of [`Self::take_condition`] adds
-    /// the bytes that are arriving.
+    /// the bytes that are arriving, and the round trips.
     pub(super) fn own_links(&self) -> Links {
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
         Links {
@@ -170,6 +173,7 @@ impl<W> Replica<W> {
             findings.extend([self.commit_stall(), self.recent_resignation()].into_iter().flatten());
         }
         findings.extend(self.frequent_elections());
+        findings.extend(self.slowest_link());
         if self.health.links.broken_since.is_some_and(|at| self.now.0 - at.0 >= BROKEN_TICKS_MIN) {
             let voters = self.current_voters();
             let broken = self.broken_links(&voters);
@@ -200,6 +204,23 @@ impl<W> Replica<W> {
             let cause = format!("The entries of node {} do not reach node {id}.", self.raft.id());
             Finding::problem(kinds::LINK_STALLED, Some(id), cause, CHECK_MTU)
         })
+    }
+
+    /// Reports the longest round trip that a voter has measured to another, if it is too long.
+    fn slowest_link(&self) -> Option<Finding> {
+        let reports = self.health.reports.iter().filter(|(id, _)| self.votes(**id));
+        let links = reports.filter_map(|(id, it)| Some((*id, it.condition.links.as_ref()?)));
+        let round_trips = links.flat_map(|(from, links)| {
+            let to_voters = links.round_trips_ms.iter().filter(|(to, _)| self.votes(*to));
+            to_voters.map(move |(to, ms)| (*ms, from.min(*to), from.max(*to)))
+        });
+        let (ms, one, other) = round_trips.max().filter(|(ms, ..)| *ms > ROUND_TRIP_MS_MAX)?;
+        let cause = format!(
+            "The round trip between nodes {one} and {other} is {ms} ms, so submits and elections \
+             may be slow."
+        );
+        let remedy = format!("Keep the voters within {ROUND_TRIP_MS_MAX} ms of each other.");
+        Some(Finding::warning(kinds::LINK_SLOW, None, cause, &remedy))
     }
 
     fn frequent_elections(&self) -> Option<Finding> {

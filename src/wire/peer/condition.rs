@@ -39,6 +39,13 @@ pub(crate) struct Links {
     pub(crate) commit_wait_ms: Option<u64>,
     /// The latest resignation of any node, within the last minute.
     pub(crate) resignation: Option<Resignation>,
+    /// The sender's monotonic clock. Nodes up to 0.4.0 omit this and the next fields.
+    pub(crate) sent_ms: Option<u64>,
+    /// The latest `sent_ms` of each node, plus the time since it arrived.
+    #[serde(default)]
+    pub(crate) echoes_ms: Vec<(NodeId, u64)>,
+    #[serde(default)]
+    pub(crate) round_trips_ms: Vec<(NodeId, u64)>,
 }
 
 /// A leader stepped down, because its entries did not reach a majority.
