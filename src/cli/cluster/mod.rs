@@ -27,6 +27,7 @@ use crate::format::display::plain;
 use crate::format::json::ClusterShape;
 use crate::format::number::Number;
 use crate::format::values;
+use crate::transport::dns::Names;
 use crate::transport::tls::Connector;
 use crate::types::{Level, NodeId, Term};
 use crate::wire::health::{Health, kinds};
@@ -37,6 +38,9 @@ const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Maximum timeout for one node's readiness check.
 const READY_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The system's resolver waits 5 s for a silent name server before it asks the next one.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Minimum timeout for a readiness check, even if the deadline has passed.
 const READY_TIME_MIN: Duration = Duration::from_millis(500);
@@ -160,7 +164,10 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
         ClusterVerb::Remove(args) => members::remove(args, session, out),
         ClusterVerb::MayStop(args) => {
             let tls = credentials::encryption()?;
-            let is_ready = |addr: &str| ask_ready(addr, tls.as_ref(), READY_TIME_MAX).is_ok();
+            let is_ready = |addr: &str| {
+                let names = one_request::look_up(&[addr.to_owned()], LOOKUP_TIME_MAX);
+                ask_ready(&names, addr, tls.as_ref(), READY_TIME_MAX).is_ok()
+            };
             members::may_stop(args, &is_ready, session, out)
         }
         ClusterVerb::Limits(args) => limits::run(args, session, out),
@@ -427,8 +434,8 @@ fn level(args: &LevelArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     if args.hold && status.level > Level::FIRST {
         narrate(&format!(
-            "raftq: the level is already {}, so you cannot roll back to a version that does not \
-             support it. The hold only stops the level from rising further",
+            "raftq: the level is already {}. The hold stops it from rising further, so you can roll \
+             back only to a version that supports this level",
             status.level
         ));
     }
@@ -476,10 +483,13 @@ fn ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
     let addrs = &session.target().addrs;
     let tls = credentials::encryption()?;
     let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
+    let names = one_request::look_up(addrs, deadline.left_at_most(LOOKUP_TIME_MAX));
     loop {
         let answers: Vec<Result<(), String>> = addrs
             .iter()
-            .map(|addr| ask_ready(addr, tls.as_ref(), deadline.left_at_most(READY_TIME_MAX)))
+            .map(|addr| {
+                ask_ready(&names, addr, tls.as_ref(), deadline.left_at_most(READY_TIME_MAX))
+            })
             .collect();
         let missing = answers.iter().filter(|answer| answer.is_err()).count();
         if missing > 0 && args.wait {
@@ -516,9 +526,14 @@ fn show_ready(
 }
 
 /// Checks one node with `GET /readyz`, as a load balancer would.
-fn ask_ready(addr: &str, tls: Option<&Connector>, time: Duration) -> Result<(), String> {
+fn ask_ready(
+    names: &Names,
+    addr: &str,
+    tls: Option<&Connector>,
+    time: Duration,
+) -> Result<(), String> {
     let time = time.max(READY_TIME_MIN);
-    let (status, body) = one_request::ask(addr, "/readyz", None, tls, time)?;
+    let (status, body) = one_request::ask_with(names, addr, "/readyz", None, tls, time)?;
     parse_readiness(status, &body)
 }
 

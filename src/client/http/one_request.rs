@@ -23,6 +23,28 @@ pub fn ask(
     tls: Option<&Connector>,
     patience: Duration,
 ) -> Result<(u16, String), String> {
+    ask_with(&Names::default(), addr, path, body, tls, patience)
+}
+
+/// Looks up all names together. A silent name server takes longer than a node may take to respond.
+#[cfg(feature = "server")]
+pub(crate) fn look_up(addrs: &[String], patience: Duration) -> Names {
+    let names = Names::default();
+    let named = addrs.iter().filter(|addr| addr.parse::<std::net::SocketAddr>().is_err());
+    // A request reports the failure of its lookup.
+    tasks::block_on(futures::future::join_all(named.map(|addr| names.find(addr, patience))));
+    names
+}
+
+/// Like [`ask`], with the results of earlier lookups.
+pub(crate) fn ask_with(
+    names: &Names,
+    addr: &str,
+    path: &str,
+    body: Option<&str>,
+    tls: Option<&Connector>,
+    patience: Duration,
+) -> Result<(u16, String), String> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
     let (verb, body) = body.map_or(("GET", ""), |body| ("POST", body));
     let request = format!(
@@ -31,17 +53,20 @@ pub fn ask(
         body.len()
     );
     let asked = async {
-        let names = Names::default();
         let open = |at| stream::open(at, tls.map(|tls| (tls, host)));
-        let mut stream = reach(&names, addr, patience, open).await?;
+        let mut stream = reach(names, addr, patience, open).await?;
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         let mut answer = Vec::new();
         (&mut stream).take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
         io::Result::Ok(answer)
     };
-    let answer =
-        tasks::block_on(timeout(patience, asked)).map_err(|_late| "no response in time")?;
+    let answer = tasks::block_on(timeout(patience, asked)).map_err(|_late| {
+        match names.is_unanswered(addr) {
+            true => "no response from a name server in time",
+            false => "no response in time",
+        }
+    })?;
     parse(&String::from_utf8_lossy(&answer.map_err(|error| error.to_string())?))
 }
 
