@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{Either, join_all};
 
+use crate::client::call::backup::with_backup;
 use crate::client::call::driver;
 pub(crate) use crate::client::call::driver::Veto;
 use crate::client::call::known_nodes::{Addr, Cluster, SEEDS_MAX, is_addr};
@@ -638,8 +639,28 @@ impl Client {
     pub async fn call(&self, request: Request, options: CallOptions) -> Result<Reply, Error> {
         let deadline = clock::now().after(options.timeout);
         let only = options.node.map(|addr| Addr::from(addr.as_str()));
-        let reply = self.call_until(request, only, deadline).await?;
+        let reply = match only.is_none() && matches!(request.plain(), Request::Heartbeat { .. }) {
+            true => Box::pin(self.heartbeat(Arc::new(request), deadline)).await?,
+            false => self.call_until(request, only, deadline).await?,
+        };
         Ok(if options.keeps_details { reply } else { reply.into_released() })
+    }
+
+    async fn heartbeat(&self, request: Arc<Request>, deadline: Moment) -> Result<Reply, Error> {
+        let call = |pool| {
+            let (client, request) = (Self { pool, ..self.clone() }, Arc::clone(&request));
+            async move { client.call_until(request, None, deadline).await }
+        };
+        with_backup(&self.pool, call).await
+    }
+
+    /// Passes on which leader a node follows. During an election, connects to all candidates.
+    #[cfg(feature = "server")]
+    pub(crate) fn follow(&self, leader: Option<&crate::wire::message::LeaderHint>) {
+        match leader {
+            Some(leader) => _ = self.pool.cluster().learn(leader),
+            None => self.pool.dial_all(),
+        }
     }
 
     /// Closes all connections. Requests in flight get an unknown outcome, and later requests fail.
@@ -693,7 +714,7 @@ impl Client {
                 None => return Err(format!("timed out connecting to {addr}")),
             },
         };
-        match connection.ask(&Arc::new(request), Route::Alone, until).await {
+        match connection.ask(&Arc::new(request), Route::Alone, until, until).await {
             Asked::Answered(Reply::Refused(refusal)) => Err(refusal.to_string()),
             Asked::Answered(reply) => Ok(reply),
             Asked::Lost(Lost { why, .. }) => Err(why.to_string()),

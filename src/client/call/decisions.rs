@@ -47,6 +47,9 @@ const ANSWER_TIME: Duration = Duration::from_secs(6);
 /// useful than waiting.
 const HEARTBEAT_TIME: Duration = Duration::from_secs(1);
 
+/// Half of 1 Mbit/s. A slower worker may time out while it reports a large output.
+const SLOW_BYTES_PER_S: u64 = 64 << 10;
+
 /// How long a submit is retried once its outcome is unknown. A later retry could create a
 /// duplicate, because the cluster may forget a job's id 60 s after the job finishes (`wire-spec.md`
 /// §16).
@@ -465,8 +468,13 @@ pub(super) fn try_deadline(request: &Request, now: Moment) -> Moment {
     now.after(match wait_ms(request) {
         Some(wait_ms) => ANSWER_TIME.saturating_add(Duration::from_millis(wait_ms)),
         None if matches!(request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIME,
-        None => ANSWER_TIME,
+        None => ANSWER_TIME.saturating_add(upload_time(request)),
     })
+}
+
+/// Returns how long the outputs in a request take on a slow link.
+pub(in crate::client) fn upload_time(request: &Request) -> Duration {
+    Duration::from_secs(request.output_bytes() as u64 / SLOW_BYTES_PER_S)
 }
 
 /// Returns whether this rejection is final even if an earlier try had an unknown outcome. A

@@ -65,7 +65,7 @@ pub(in crate::client) async fn call(
         return Box::pin(Driver::new(pool, call, only, may_forward, began).run(began)).await;
     };
     let until = try_deadline(&request, began).min(deadline);
-    let retries = match leader.ask(&request, direct_route(may_forward), until).await {
+    let retries = match leader.ask(&request, direct_route(may_forward), until, deadline).await {
         Asked::Answered(reply)
             if !matches!(reply, Reply::Refused(_)) && expects(&request, &reply) =>
         {
@@ -203,7 +203,8 @@ impl<'a> Driver<'a> {
             is_forwarding && needs_leader(&request) && pool.forwarding().next_request(now);
         let route = if forward { Route::Forwarded } else { direct_route(self.may_forward) };
         let asked = {
-            let mut asking = std::pin::pin!(connection.ask(&request, route, until));
+            let deadline = self.call.deadline();
+            let mut asking = std::pin::pin!(connection.ask(&request, route, until, deadline));
             let (veto, mut was_sent) = (self.veto, false);
             // The request may wait for a permit. Dropping the future withdraws an unsent request.
             poll_fn(|cx| {

@@ -23,7 +23,7 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How a client reaches the leader. Shared by all its calls.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) enum Forwarding {
     #[default]
     Direct,

@@ -1,5 +1,6 @@
 //! One request from its first try to its result: which node to ask, and when to retry.
 
+pub(super) mod backup;
 pub mod decisions;
 pub(super) mod driver;
 pub(super) mod forwarding;

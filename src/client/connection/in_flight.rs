@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::net::Shutdown;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -73,6 +73,8 @@ pub(crate) struct Shared {
     proposals: Pacer,
     /// Bytes written since the last frame from the node.
     unanswered_bytes: AtomicU64,
+    /// The socket was full, and has since accepted bytes.
+    has_drained: AtomicBool,
     /// Wakes the connection's task.
     task: AtomicWaker,
     state: Mutex<State>,
@@ -139,6 +141,8 @@ struct Waiting {
 #[derive(Debug)]
 struct Caller {
     until: Moment,
+    /// Replaces `until` while a part of a frame has arrived.
+    deadline: Moment,
     /// `None` after a timeout. The request keeps its permit until the response arrives, because the
     /// node is still counting the request.
     answer: Option<oneshot::Sender<Outcome>>,
@@ -195,6 +199,7 @@ impl Shared {
             taken,
             proposals: Pacer::new(PROPOSALS_IN_FLIGHT),
             unanswered_bytes: AtomicU64::new(0),
+            has_drained: AtomicBool::new(false),
             task: AtomicWaker::new(),
             state: Mutex::new(state),
         }
@@ -261,7 +266,7 @@ impl Shared {
         let waiting = state.waiting.get_mut(&last.corr)?;
         let (answer, received) = oneshot::channel();
         last.requests.push(Arc::clone(request));
-        waiting.callers.push(Caller { until, answer: Some(answer) });
+        waiting.callers.push(Caller { until, deadline: until, answer: Some(answer) });
         waiting.merged += 1;
         state.merged += 1;
         let is_sooner = state.schedule_check(until);
@@ -278,6 +283,7 @@ impl Shared {
         request: &Arc<Request>,
         route: Route,
         until: Moment,
+        deadline: Moment,
     ) -> Result<oneshot::Receiver<Outcome>, Lost> {
         let (answer, received) = oneshot::channel();
         let mut state = self.state();
@@ -286,7 +292,7 @@ impl Shared {
         }
         let corr = free_corr(&state);
         state.last_corr = corr;
-        let callers = vec![Caller { until, answer: Some(answer) }];
+        let callers = vec![Caller { until, deadline, answer: Some(answer) }];
         state.waiting.insert(corr, Waiting { was_sent: false, callers, merged: 0 });
         state.outbox.push_back(Outgoing { corr, requests: vec![Arc::clone(request)], route });
         let is_sooner = state.schedule_check(until);
@@ -398,17 +404,19 @@ impl Shared {
 
     /// Fails overdue requests with a timeout, and admits proposals that have waited too long.
     /// Returns the time of the next check, which is `next` or earlier, or `None` without requests.
-    pub(crate) fn expire(&self, now: Moment, next: Moment) -> Option<Moment> {
+    pub(crate) fn expire(&self, now: Moment, next: Moment, is_receiving: bool) -> Option<Moment> {
         let mut late = Vec::new();
         let mut state = self.state();
         let (overdue, paced_until) = self.proposals.expire(now);
         let mut next_check_at = paced_until.map_or(next, |until| until.min(next));
         for Waiting { was_sent, callers, .. } in state.waiting.values_mut() {
             for caller in callers.iter_mut().filter(|caller| caller.answer.is_some()) {
-                if caller.until <= now {
+                let is_extended = is_receiving && caller.until <= now;
+                let until = if is_extended { caller.deadline } else { caller.until };
+                if until <= now {
                     late.extend(caller.answer.take().map(|answer| (answer, *was_sent)));
                 } else {
-                    next_check_at = next_check_at.min(caller.until);
+                    next_check_at = next_check_at.min(until);
                 }
             }
         }
@@ -426,6 +434,11 @@ impl Shared {
     /// Records that the node sent a frame.
     pub(crate) fn record_frame(&self) {
         self.unanswered_bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns whether the node has acknowledged bytes that filled the socket, since the last call.
+    pub(crate) fn take_drained(&self) -> bool {
+        self.has_drained.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the number of extra intervals for the silence timeout. The number grows with the
@@ -492,8 +505,9 @@ impl Shared {
                 }
                 continue;
             }
+            let was_full = out.is_full();
             match out.write(context) {
-                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Ok(())) => _ = self.has_drained.fetch_or(was_full, Ordering::Relaxed),
                 Poll::Ready(Err(error)) => return Some(error.to_string()),
                 Poll::Pending => return None,
             }
@@ -597,7 +611,8 @@ mod tests {
         let node = TcpListener::bind("127.0.0.1:0").unwrap();
         let (shared, request) = (connect(&node), Arc::new(Request::ListWorkers));
         let direct_writes = [1, 2, 2, 1, 1].map(|callers| {
-            let enqueue = |_| shared.enqueue(&request, Route::Alone, Moment::NEVER).unwrap();
+            let never = Moment::NEVER;
+            let enqueue = |_| shared.enqueue(&request, Route::Alone, never, never).unwrap();
             let _outcomes: Vec<_> = (0..callers).map(enqueue).collect();
             let written = callers - shared.state().outbox.len();
             assert_eq!(shared.write_on(&mut Context::from_waker(Waker::noop())), None);

@@ -66,6 +66,14 @@ const SILENCE_STEP: Duration = Duration::from_millis(500);
 /// immediately, however slow its other requests are.
 const SILENCE_STEPS_MAX: u32 = 4;
 
+/// A slow handshake does not count as a longer round trip than this.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
+
+/// The kernel accepts about this many bytes that it cannot send yet. On a slow link, writes then
+/// follow the node's acknowledgements, and show that the node is alive.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
+
 const HANDSHAKE_CUT: &str = "the node closed the connection during the handshake";
 
 /// How a client connects to nodes.
@@ -114,6 +122,8 @@ struct Handle {
     shared: Arc<Shared>,
     /// The token with which the connection was opened.
     token: Option<Secret>,
+    /// The time from `HELLO` to `WELCOME`.
+    round_trip: Duration,
 }
 
 impl Drop for Handle {
@@ -154,7 +164,7 @@ impl Connection {
                 }
             }
         });
-        let (mut frames, greeting) = greeted.await.map_err(|why| {
+        let (mut frames, greeting, round_trip) = greeted.await.map_err(|why| {
             let is_tls = is_tls_failure.load(Ordering::Relaxed);
             let kind = if is_tls { DialErrorKind::Tls } else { DialErrorKind::Unreachable };
             DialError::new(addr, kind, why)
@@ -185,7 +195,7 @@ impl Connection {
         let socket = frames.stream.clone();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
         tasks::spawn(drive(Arc::clone(&shared), cluster, frames));
-        Ok(Self { handle: Arc::new(Handle { shared, token }) })
+        Ok(Self { handle: Arc::new(Handle { shared, token, round_trip }) })
     }
 
     pub(crate) fn addr(&self) -> &Addr {
@@ -205,6 +215,16 @@ impl Connection {
         self.handle.shared.is_broken()
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        self.handle.shared.is_idle()
+    }
+
+    /// Pings the node, and returns whether there is no response one round trip after `until`.
+    pub(crate) async fn is_silent(&self, until: Moment) -> bool {
+        let (ping, until) = (Arc::new(Request::Ping), until.after(self.handle.round_trip));
+        !matches!(self.ask(&ping, Route::Alone, until, until).await, Asked::Answered(_))
+    }
+
     /// Returns the cluster's level at the time when the connection was opened.
     #[cfg(feature = "server")]
     pub(crate) fn level(&self) -> crate::types::Level {
@@ -216,9 +236,15 @@ impl Connection {
         self.handle.shared.fail("closed by the client");
     }
 
-    /// Acquires a permit, sends a request, and waits for the response until the deadline `until`.
-    /// Safe to cancel.
-    pub(crate) async fn ask(&self, request: &Arc<Request>, route: Route, until: Moment) -> Asked {
+    /// Acquires a permit, sends a request, and waits for the response until `until`. While a large
+    /// response is arriving, the wait may last until `deadline`. Safe to cancel.
+    pub(crate) async fn ask(
+        &self,
+        request: &Arc<Request>,
+        route: Route,
+        until: Moment,
+        deadline: Moment,
+    ) -> Asked {
         let shared = &self.handle.shared;
         let (known, needed) = (shared.welcome.level_max, request.level());
         if needed > known {
@@ -248,7 +274,7 @@ impl Connection {
                     None => return Asked::Late { was_sent: false },
                 }
                 // Do not await before `enqueue`: a cancellation there would leak the place.
-                match shared.enqueue(request, route, until) {
+                match shared.enqueue(request, route, until, deadline) {
                     Ok(outcome) => outcome,
                     Err(lost) => return Asked::Lost(lost),
                 }
@@ -279,14 +305,20 @@ impl Reader {
     }
 }
 
-/// Connects, sends `HELLO` and reads the response.
+/// Connects, sends `HELLO` and reads the response. Also returns the round trip.
 async fn greet(
     addr: SocketAddr,
     hello: &Hello,
     tls: Option<(&Connector, &str)>,
     local_auth: bool,
-) -> io::Result<(Reader, Greeting)> {
+) -> io::Result<(Reader, Greeting, Duration)> {
     let mut socket = stream::open(addr, tls).await?;
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    if let Err(error) =
+        socket2::SockRef::from(socket.socket()).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+    {
+        log::debug!("cannot limit the unsent bytes for {addr}: {error}");
+    }
     let _proof = local_auth.then(|| prove(socket.socket())).flatten();
     let in_words = |error: io::Error| {
         let is_end = error.kind() == io::ErrorKind::UnexpectedEof;
@@ -302,6 +334,7 @@ async fn greet(
         .map_err(io::Error::other)?;
     // A node that rejects the client certificate sends an alert and closes the connection. The
     // write may then fail, but only the read reports the reason.
+    let sent = clock::now();
     let written = socket.write_all(&first).await;
     let mut preamble = [0; PREAMBLE.len()];
     socket.read_exact(&mut preamble).await.and(written).map_err(in_words)?;
@@ -314,7 +347,7 @@ async fn greet(
     let frame = poll_fn(|context| frames.poll_next(context)).await.map_err(io::Error::other)?;
     let frame = frame.ok_or_else(|| io::Error::other(HANDSHAKE_CUT))?;
     let greeting = Greeting::from_frame(&frame).map_err(io::Error::other)?;
-    Ok((frames, greeting))
+    Ok((frames, greeting, clock::now().since(sent).min(ROUND_TRIP_MAX)))
 }
 
 /// Creates a local authentication proof. Keep the proof alive until the node has responded.
@@ -346,7 +379,7 @@ struct Driver {
     frames: Reader,
     /// Frames read in this poll; at most [`FRAMES_PER_TURN`].
     received: Vec<Frame>,
-    /// The end of the current silence interval. A received frame restarts the interval.
+    /// The end of the current silence interval. Any sign of life restarts the interval.
     step_at: Moment,
     silent_steps: u32,
     /// The last check found no requests, so no timer runs until the next request.
@@ -359,15 +392,25 @@ impl Driver {
     /// Does all ready work. Completes with the reason when the connection ends.
     fn turn(&mut self, context: &mut Context<'_>) -> Poll<String> {
         self.shared.register(context.waker());
+        let buffered = self.frames.buffer.len();
         let end = self.read(context);
         if !self.received.is_empty() {
-            self.silent_steps = 0;
-            self.step_at = clock::now().after(SILENCE_STEP);
+            self.end_silence();
             self.shared.record_frame();
             self.shared.deliver(self.received.drain(..));
+        } else if self.frames.buffer.len() != buffered {
+            self.end_silence();
         }
         let end = end.or_else(|| self.watch(context)).or_else(|| self.shared.write_on(context));
+        if self.shared.take_drained() {
+            self.end_silence();
+        }
         end.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    fn end_silence(&mut self) {
+        self.silent_steps = 0;
+        self.step_at = clock::now().after(SILENCE_STEP);
     }
 
     /// Reads available frames into `received`. Returns the reason if the connection has ended.
@@ -429,7 +472,8 @@ impl Driver {
                     return Some(silence);
                 }
             }
-            self.is_parked = self.shared.expire(now, self.step_at).is_none();
+            let is_receiving = !self.frames.buffer.is_empty();
+            self.is_parked = self.shared.expire(now, self.step_at, is_receiving).is_none();
         }
     }
 

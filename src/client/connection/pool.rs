@@ -37,6 +37,7 @@ pub(crate) struct Pool {
     /// Shared with sibling pools, so that a failure is logged once.
     faults: Arc<Mutex<DialFaults>>,
     forwarding: Mutex<Forwarding>,
+    spare: Mutex<Weak<Self>>,
     is_closed: AtomicBool,
 }
 
@@ -65,6 +66,7 @@ impl Pool {
             settings,
             faults,
             forwarding: Mutex::default(),
+            spare: Mutex::default(),
             is_closed: AtomicBool::new(false),
         })
     }
@@ -77,6 +79,39 @@ impl Pool {
             Arc::clone(&self.settings),
             Arc::clone(&self.faults),
         )
+    }
+
+    /// Returns a sibling that can replace silent connections. Concurrent callers share it, so a node
+    /// that relays many heartbeats opens one set of connections.
+    pub(crate) fn spare(&self) -> Arc<Self> {
+        let forwarding = self.forwarding().clone();
+        let mut shared = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        shared.upgrade().unwrap_or_else(|| {
+            let spare = self.sibling();
+            *spare.forwarding() = forwarding;
+            *shared = Arc::downgrade(&spare);
+            spare
+        })
+    }
+
+    /// Replaces all open connections with those of `spare`. Requests in flight still finish.
+    pub(crate) fn adopt(&self, spare: &Self) {
+        let mut open = spare.slots().clone();
+        open.retain(|_, slot| matches!(slot, Slot::Up(_)));
+        let mut slots = self.slots();
+        if !self.is_closed() {
+            slots.retain(|_, slot| matches!(slot, Slot::Dialing(_)));
+            slots.extend(open);
+        }
+    }
+
+    /// Returns the connections that have requests in flight.
+    pub(crate) fn busy_connections(&self) -> Vec<Connection> {
+        let busy = |slot: &Slot| match slot {
+            Slot::Up(connection) if !connection.is_idle() => Some(connection.clone()),
+            Slot::Up(_) | Slot::Dialing(_) => None,
+        };
+        self.slots().values().filter_map(busy).collect()
     }
 
     /// Locks the cluster state. Never hold the lock across an await, and never take it while the
@@ -176,6 +211,12 @@ impl Pool {
         for addr in addrs.iter().chain(&leader) {
             self.slot(addr);
         }
+    }
+
+    /// Starts connecting to every known node.
+    pub(crate) fn dial_all(self: &Arc<Self>) {
+        let addrs = self.cluster().addrs();
+        self.dial_in_background(&addrs);
     }
 
     /// Describes a timeout while connecting to these nodes.

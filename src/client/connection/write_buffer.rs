@@ -24,15 +24,26 @@ pub(super) struct WriteBuffer {
     stream: Stream,
     codec: FrameCodec,
     bytes: BytesMut,
+    is_full: bool,
 }
 
 impl WriteBuffer {
     pub(super) fn new(stream: Stream, frame_bytes_max: usize) -> Self {
-        Self { stream, codec: FrameCodec::new(frame_bytes_max), bytes: BytesMut::new() }
+        Self {
+            stream,
+            codec: FrameCodec::new(frame_bytes_max),
+            bytes: BytesMut::new(),
+            is_full: false,
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
+    }
+
+    /// Returns whether the socket accepted nothing in the last write.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -66,7 +77,9 @@ impl WriteBuffer {
         if self.bytes.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        Pin::new(&mut self.stream).poll_write(context, &self.bytes).map(|written| match written {
+        let polled = Pin::new(&mut self.stream).poll_write(context, &self.bytes);
+        self.is_full = polled.is_pending();
+        polled.map(|written| match written {
             Ok(0) => Err(io::ErrorKind::WriteZero.into()),
             Ok(count) => {
                 self.bytes.advance(count.min(self.bytes.len()));

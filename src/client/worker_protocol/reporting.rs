@@ -1,5 +1,6 @@
 //! Reports the results of attempts in batches, and retries until they are acknowledged.
 
+use crate::client::call::decisions::upload_time;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::attempt_ends::is_return;
@@ -55,7 +56,8 @@ impl WorkerProtocol {
             self.reported.extend(self.outbox.pop_front());
         }
         let request = Request::reporting(self.reported.clone());
-        self.call(Ask::Report, request, CALL_TIME);
+        let timeout = CALL_TIME.saturating_add(upload_time(&request));
+        self.call(Ask::Report, request, timeout);
     }
 
     pub(super) fn updated(&mut self, answer: Result<Reply, Error>, now: Moment) {

@@ -11,6 +11,7 @@ mod guard_fixture;
 mod leases;
 mod leftover_processes;
 mod lifecycle;
+mod networks;
 mod node;
 mod output_paths;
 mod program;

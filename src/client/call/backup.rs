@@ -1,0 +1,55 @@
+//! Repeats a heartbeat on new connections when an open connection goes silent.
+//!
+//! A connection counts as broken only after 2 s of silence, which is too late for a lease. The
+//! other open connections may be silent too, for example after a NAT router has restarted. The
+//! first heartbeat stays in flight, in case its node is only slow (`wire-spec.md` §12).
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, join_all, pending, select};
+
+use crate::client::clock;
+use crate::client::connection::Connection;
+use crate::client::connection::pool::Pool;
+use crate::client::error::Error;
+use crate::tasks;
+use crate::wire::message::Reply;
+
+/// The time before each ping, and the time for its response in addition to a round trip. A busy
+/// leader answers pings at once, so it gets no further connections.
+const PING_TIME: Duration = Duration::from_millis(125);
+
+/// Runs `call` on `pool`, and also on a spare pool once a connection is silent. If the second call
+/// succeeds first, its connections replace those of `pool`.
+pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Error>>>(
+    pool: &Arc<Pool>,
+    call: impl Fn(Arc<Pool>) -> F,
+) -> Result<Reply, Error> {
+    let backup = async {
+        silence(pool).await;
+        let spare = pool.spare();
+        spare.dial_all();
+        // A new connection may be rejected for a changed token, while the old one is still valid.
+        let Ok(reply) = call(Arc::clone(&spare)).await else { return pending().await };
+        pool.adopt(&spare);
+        reply
+    };
+    match select(pin!(call(Arc::clone(pool))), pin!(backup)).await {
+        Either::Left((result, _)) => result,
+        Either::Right((reply, _)) => Ok(reply),
+    }
+}
+
+/// Returns once a connection with requests in flight has not answered a ping.
+async fn silence(pool: &Pool) {
+    loop {
+        tasks::sleep(PING_TIME).await;
+        let (busy, until) = (pool.busy_connections(), clock::now().after(PING_TIME));
+        let pings = busy.iter().map(|connection| Connection::is_silent(connection, until));
+        if join_all(pings).await.contains(&true) {
+            return;
+        }
+    }
+}

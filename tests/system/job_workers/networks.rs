@@ -1,0 +1,245 @@
+//! Clients and workers on links that are slow, go silent, or lead to only one node.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use async_std::task::block_on;
+use raftq::client::output::Heard;
+use raftq::types::{Incarnation, NodeId, Term, WorkerId};
+use raftq::wire::message::{Reply, Request};
+use raftq::{CallOptions, Client, Job};
+use socket2::SockRef;
+
+use super::commands::{Process, ask, cluster, worker_token};
+use crate::support::gate::{Gate, runner, submit};
+use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::probe::add_token;
+use crate::support::scripted_node::{Line, Node, hint};
+
+/// The time that a byte takes at 1 Mbit/s.
+const MEGABIT: Duration = Duration::from_micros(8);
+
+/// A proxy that delays and paces both directions.
+struct Link {
+    addr: String,
+    uploaded: Arc<AtomicUsize>,
+}
+
+impl Link {
+    fn to(node: &str, delay: Duration, per_byte: Duration) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        // A large buffer would acknowledge bytes long before the link has carried them.
+        SockRef::from(&listener).set_recv_buffer_size(16 << 10).unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let (node, uploaded) = (node.to_owned(), Arc::<AtomicUsize>::default());
+        let count = Arc::clone(&uploaded);
+        thread::spawn(move || {
+            for near in listener.incoming().map_while(Result::ok) {
+                let Ok(far) = TcpStream::connect(&node) else { continue };
+                let back = (far.try_clone().unwrap(), near.try_clone().unwrap(), Arc::default());
+                for (from, to, count) in [(near, far, Arc::clone(&count)), back] {
+                    thread::spawn(move || carry(from, to, delay, per_byte, &count));
+                }
+            }
+        });
+        Self { addr, uploaded }
+    }
+}
+
+fn carry(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    delay: Duration,
+    per_byte: Duration,
+    count: &AtomicUsize,
+) {
+    let (send, packets) = mpsc::channel::<(Instant, Vec<u8>)>();
+    to.set_nodelay(true).ok();
+    thread::spawn(move || {
+        for (read_at, packet) in packets {
+            thread::park_timeout(delay.saturating_sub(read_at.elapsed()));
+            to.write_all(&packet).ok();
+        }
+        to.shutdown(Shutdown::Both).ok();
+    });
+    let mut buffer = [0; 8192];
+    while let Ok(bytes @ 1..) = from.read(&mut buffer) {
+        count.fetch_add(bytes, Ordering::Relaxed);
+        thread::park_timeout(per_byte * u32::try_from(bytes).unwrap());
+        send.send((Instant::now(), buffer[..bytes].to_vec())).ok();
+    }
+}
+
+/// Founds the cluster again, with nodes that advertise these addresses.
+fn advertise(cluster: &mut Cluster, addrs: &[String]) {
+    let peers: Vec<_> = (1..).zip(addrs).map(|(id, addr)| format!("{id}={addr}")).collect();
+    for id in cluster.ids() {
+        cluster.kill(id);
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+    }
+    for id in cluster.ids() {
+        cluster.spawn_bare(id, &["--id", &id.to_string(), "--peers", &peers.join(",")]);
+    }
+    cluster.ok(&["--timeout", "60s", "cluster", "ready", "--wait"]);
+}
+
+fn numbers(count: u32) -> String {
+    (1..=count).map(|number| format!("{number}\n")).collect()
+}
+
+#[test]
+fn every_node_relays_full_output_with_tls() {
+    let cluster = Cluster::start_encrypted("relay tls", 3, &[]);
+    let id = submit(&cluster, &[], "seq 20000");
+    cluster.ok(&["wait", &id]);
+    let token = add_token(&cluster, "reader", &["--role", "reader"]);
+    let id = id.parse().unwrap();
+    let read = Request::ReadFullOutput { id, fence: None, from: 0, relayed: false };
+    for node in cluster.ids() {
+        until("the node relays", || ask(cluster.addr(node), &token, read.clone()).ok());
+    }
+}
+
+#[test]
+fn live_output_is_read_through_any_one_node() {
+    let mut cluster = Cluster::start("relay live", 3, &[]);
+    let named = |id| cluster.addr(id).replace("127.0.0.1", "localhost");
+    let names: Vec<_> = cluster.ids().into_iter().map(named).collect();
+    advertise(&mut cluster, &names);
+    let gate = Gate::new(&cluster, "gate");
+    let id = submit(&cluster, &["--lease", "5m"], &format!("echo early; {}", gate.shell()));
+    runner(&cluster, &id, 1);
+    for node in cluster.ids() {
+        let builder = Client::builder().seeds([cluster.addr(node)]);
+        let client = builder.look_up(|_| Err(io::Error::other("outside"))).build().unwrap();
+        let mut reader = client.output(id.parse().unwrap()).follow();
+        let first_bytes = async {
+            loop {
+                if let Heard::Bytes(bytes) = reader.next().await.unwrap().unwrap() {
+                    return bytes;
+                }
+            }
+        };
+        assert_eq!(block_on(timeout(PATIENCE, first_bytes)).unwrap(), "early\n");
+    }
+}
+
+/// Runs `seq` on a worker behind 1 Mbit/s, and reads its output through the same link.
+fn assert_output_crosses_a_slow_link_once(options: &[&str], count: u32) {
+    let mut cluster = cluster("slow link", 1);
+    let link = Link::to(cluster.addr(1), Duration::ZERO, MEGABIT);
+    advertise(&mut cluster, std::slice::from_ref(&link.addr));
+    let args = ["--addrs", &link.addr, "worker", "--commands"];
+    let token = worker_token(&cluster, "w");
+    let _worker = Process::start(&cluster, "w.log", &args, &[("RAFTQ_TOKEN", &token)]);
+    let id = submit(&cluster, &[options, &["--lease", "5m"]].concat(), &format!("seq {count}"));
+    until("the job ends", || (cluster.json(&["list"])["status"] == "completed").then_some(()));
+    let expected = numbers(count);
+    assert!(cluster.ok(&["--addrs", &link.addr, "logs", "--full", &id]) == expected);
+    let uploaded = link.uploaded.load(Ordering::Relaxed);
+    assert!(uploaded < expected.len() * 3 / 2, "{uploaded} bytes for {}", expected.len());
+}
+
+#[test]
+fn full_output_crosses_a_slow_link_once() {
+    assert_output_crosses_a_slow_link_once(&[], 55_000);
+}
+
+#[test]
+fn stored_output_crosses_a_slow_link_once() {
+    assert_output_crosses_a_slow_link_once(&["--keep-output", "1MiB"], 130_000);
+}
+
+#[test]
+fn status_warns_of_a_long_round_trip_and_exits_with_zero() {
+    let mut cluster = cluster("round trip", 2);
+    let link = |id| Link::to(cluster.addr(id), Duration::from_millis(55), Duration::ZERO).addr;
+    let links: Vec<_> = cluster.ids().into_iter().map(link).collect();
+    advertise(&mut cluster, &links);
+    until("a warning", || {
+        let status = cluster.raftq(&["cluster", "status"]);
+        let text = [status.stdout, status.stderr].concat();
+        let warns = String::from_utf8_lossy(&text).contains("round trip between nodes 1 and 2");
+        (warns && status.status.success()).then_some(())
+    });
+}
+
+#[test]
+fn calls_that_are_dropped_after_a_second_find_the_next_leader() {
+    let cluster = cluster("dropped calls", 3);
+    let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
+    let submit = || {
+        let call = client.submit(Job::payload("mail", "hello"));
+        block_on(timeout(Duration::from_secs(1), call)).ok()?.ok()
+    };
+    until("a submit", submit);
+    cluster.signal(cluster.leader(), "STOP");
+    until("a submit after the election", submit);
+}
+
+fn heartbeat(client: &Client, timeout_ms: u64) {
+    let (worker, incarnation) = (WorkerId::new("w").unwrap(), Incarnation(1));
+    let request = Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() };
+    block_on(client.call(request, CallOptions::timeout(Duration::from_millis(timeout_ms))))
+        .unwrap();
+}
+
+fn acknowledge(line: &Line, corr: u32) {
+    let (intake, withdrawn) = (raftq::jobs::intake::Intake::Open, Vec::new());
+    line.reply(corr, Reply::HeartbeatAck { term: Term(1), intake, withdrawn });
+}
+
+#[test]
+fn heartbeats_move_from_a_silent_connection_to_a_new_one() {
+    let node = Node::bind();
+    let client = Client::builder().seeds([&node.addr]).build().unwrap();
+    let (asked, lines) = mpsc::channel();
+    node.serve_pings(false, move |line, corr, _| {
+        asked.send(line.number).unwrap();
+        if line.number > 0 {
+            acknowledge(line, corr);
+        }
+    });
+    // A connection counts as broken only after 2 s.
+    heartbeat(&client, 1500);
+    lines.try_iter().for_each(drop);
+    heartbeat(&client, 1500);
+    assert_ne!(lines.recv().unwrap(), 0, "the silent connection is not used again");
+}
+
+#[test]
+fn heartbeat_finds_the_successor_of_a_silent_leader_before_it_times_out() {
+    let (mut old, mut new) = (Node::bind(), Node::bind());
+    old.welcome.nodes.push((NodeId(2), new.addr.clone()));
+    old.welcome.leader = Some(hint(&old.addr, 1));
+    new.welcome.leader = Some(hint(&new.addr, 2));
+    let client = Client::builder().seeds([&old.addr]).build().unwrap();
+    old.serve_pings(false, |_, _, _| {});
+    new.serve(|line, corr, _| acknowledge(line, corr));
+    heartbeat(&client, 990);
+}
+
+#[test]
+fn busy_leader_that_answers_pings_gets_no_second_heartbeat() {
+    let node = Node::bind();
+    let client = Client::builder().seeds([&node.addr]).build().unwrap();
+    let seen = node.serve(|line, corr, _| {
+        let line = line.clone();
+        thread::spawn(move || {
+            thread::park_timeout(Duration::from_millis(600));
+            acknowledge(&line, corr);
+        });
+    });
+    // A stall of this host can delay a ping.
+    until("a heartbeat without a new connection", || {
+        let before = seen.connections();
+        heartbeat(&client, 20_000);
+        (seen.connections() == before).then_some(())
+    });
+}
