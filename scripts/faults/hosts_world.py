@@ -9,8 +9,8 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,8 @@ MIB = 1 << 20
 
 # raftq did not do what the trial requires.
 Violation = cluster.Failure
+Process = cluster.Process
+wait_until = cluster.until
 
 
 def require(holds: object, what: str) -> None:
@@ -83,7 +85,8 @@ class Cluster(cluster.Cluster):
             self._add_namespace(0)
             self._ip(0, "link add br0 up type bridge", "addr add 10.68.0.254/24 dev br0")
             for node in self.ids:
-                self._add_host(node)
+                self.add_host(node)
+                self._add_disk(node)
             on_error.pop_all()
         return self
 
@@ -99,11 +102,13 @@ class Cluster(cluster.Cluster):
         self.callback(system, "ip", "netns", "delete", self._namespace(host))
         self._ip(host, "link set lo up")
 
-    def _add_host(self, node: int) -> None:
+    def add_host(self, node: int) -> None:
         self._add_namespace(node)
         veth = f"link add v{node} type veth peer name eth0 netns {self._namespace(node)}"
         self._ip(0, veth, f"link set v{node} master br0 up")
         self._ip(node, f"addr add 10.68.0.{node}/24 dev eth0", "link set eth0 up")
+
+    def _add_disk(self, node: int) -> None:
         image = self.folder / f"{node}.img"
         system("truncate", "-s", f"{self.disk_mib}M", image)
         system("mkfs.ext4", "-q", "-m0", image)
@@ -135,7 +140,10 @@ class Cluster(cluster.Cluster):
 
     def limit_links(self, mbits: int) -> None:
         for node in self.ids:
-            self._limit(node, "eth0", mbits)
+            self.limit_uplink(node, mbits)
+
+    def limit_uplink(self, host: int, mbits: int) -> None:
+        self._limit(host, "eth0", mbits)
 
     def limit_downlink(self, node: int, mbits: int) -> None:
         self._limit(0, f"v{node}", mbits)
@@ -144,6 +152,56 @@ class Cluster(cluster.Cluster):
         """Drops the packets of one direction that are larger than this."""
         rule = f"-A INPUT -s 10.68.0.{sender} -m length --length {above_bytes + 1}:65535 -j DROP"
         system(*self._enter(receiver), "iptables", *rule.split())
+
+    def filter(self, host: int, rules: Sequence[str]) -> None:
+        """Replaces all of a host's iptables rules at once."""
+        text = "\n".join(["*filter", *rules, "COMMIT", ""])
+        subprocess.run([*self._enter(host), "iptables-restore"], input=text, text=True, check=True)
+
+    @contextmanager
+    def dropping_connections(self, host: int) -> Iterator[None]:
+        """Drops the packets of a host's open connections, as a NAT router that restarts does."""
+        listed = self.execute([*self._enter(host), "ss", "-Htn", "state", "established"]).stdout
+        ports = [line.split()[2].rpartition(":")[2] for line in listed.splitlines()]
+        assert ports, "the host has no connection"
+        ends = ("INPUT -p tcp --dport", "OUTPUT -p tcp --sport")
+        self.filter(host, [f"-A {end} {port} -j DROP" for port in ports for end in ends])
+        yield
+        self.filter(host, [])
+
+    def delay_link(self, host: int, ms: int) -> None:
+        """Delays both directions of a host's link. Needs vde's switch and wirefilter."""
+        near, far, hub = f"a{host}", f"b{host}", self.folder / f"hub{host}"
+        self._ip(0, f"link add br{host} up type bridge", f"link set v{host} master br{host}")
+        for tap, bridge in ((near, f"br{host}"), (far, "br0")):
+            self._ip(0, f"tuntap add {tap} mode tap", f"link set {tap} master {bridge} up")
+        switch = ["vde_switch", "--hub", "--tap", near, "--sock", hub]
+        # Both programs exit at the end of their input.
+        self.spawn("delays", [*self._enter(0), *switch], {}, stdin=subprocess.PIPE)
+        wait_until("the hub listens", (hub / "ctl").exists)
+        wire = ["wirefilter", "-v", f"{hub}:tap://{far}", "-d", ms]
+        self.spawn("delays", [*self._enter(0), *wire], {}, stdin=subprocess.PIPE)
+
+    def traffic(self, host: int) -> tuple[int, int]:
+        """Returns the bytes that a host has sent, and those that it has received."""
+        shown = self.execute([*self._enter(host), "ip", "-j", "-s", "link", "show", "eth0"])
+        counts = json.loads(shown.stdout)[0]["stats64"]
+        return counts["tx"]["bytes"], counts["rx"]["bytes"]
+
+    def start_name_server(self, names: Mapping[str, Sequence[int]]) -> None:
+        """Resolves each name to these hosts. The server is host 254."""
+        table = {name: [f"10.68.0.{it}" for it in hosts] for name, hosts in names.items()}
+        server = [sys.executable, Path(__file__).resolve().with_name("name_server.py")]
+        command = [*self._enter(0), *server, "10.68.0.254", json.dumps(table)]
+        self.spawn("names", command, {}).wait_for_log("listening")
+
+    def enter_with_name_servers(self, host: int, servers: Sequence[int]) -> list[object]:
+        """Returns the start of a command that runs on a host, with its own resolv.conf."""
+        settings = self.folder / f"resolv-{'-'.join(map(str, servers))}.conf"
+        if not settings.exists():
+            settings.write_text("".join(f"nameserver 10.68.0.{it}\n" for it in servers))
+        script = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
+        return [*self._enter(host), "unshare", "--mount", "sh", "-c", script, settings]
 
     def set_link(self, node: int, state: str) -> None:
         """Disconnects a host with "down", and connects it again with "up"."""
@@ -175,8 +233,10 @@ class Cluster(cluster.Cluster):
 
     def node_command(self, node: int) -> list[object]:
         env = ["env", f"LD_PRELOAD={self.folder / 'shim.so'}", f"CHEAP_HOST={self._settings(node)}"]
-        flags = ["--insecure", "--slots", self.slots]
-        return [*self._enter(node), *env, *super().node_command(node), *flags]
+        return [*self._enter(node), *env, *super().node_command(node), *self.node_flags(node)]
+
+    def node_flags(self, node: int) -> list[object]:
+        return ["--insecure", "--slots", self.slots]
 
     def start_client(self, *words: object, **options: Any) -> cluster.Process:
         return self.spawn("clients", self.command(*words), {}, **options)

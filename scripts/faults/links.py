@@ -2,6 +2,7 @@
 """Runs raftq on links that drop large packets, block two followers, or are full.
 
 Needs root, a C compiler, ip, tc, iptables and loop devices. Exit code 1 if a trial fails.
+The trial `clients` (links_clients.py) also needs vde's switch and wirefilter, and every client.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ import json
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
+import links_clients
 from hosts import count, payload
 from hosts_world import Cluster, require, run_trials, trial_parser, until
 
@@ -202,8 +204,13 @@ TRIALS = [
 
 
 def main() -> int:
-    args = trial_parser(__doc__).parse_args()
-    return run_trials(args, {trial.__name__: trial for trial in TRIALS})
+    parser = trial_parser(__doc__)
+    links_clients.add_arguments(parser)
+    args = parser.parse_args()
+    trials: dict[str, Callable[[str], None]] = {trial.__name__: trial for trial in TRIALS}
+    if "clients" in args.names:
+        trials["clients"] = lambda binary: links_clients.run(binary, args)
+    return run_trials(args, trials)
 
 
 if __name__ == "__main__":
