@@ -276,6 +276,10 @@ def silent_leader(network: Network, table: Table, cuts: int) -> None:
         return sum(network.log(f"node-{it}").count("this node leads") for it in network.ids)
 
     def cut() -> None:
+        # On a busy host, there may have been an election while the jobs started.
+        while network.leader() != leader:
+            network.cli("cluster", "transfer", "--to", leader)
+            time.sleep(FAULT_S / 2)
         before = victories()
         network.set_link(leader, "down")
         began = time.monotonic()
