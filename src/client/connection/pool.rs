@@ -81,8 +81,8 @@ impl Pool {
         )
     }
 
-    /// Returns a sibling that can replace silent connections. Concurrent callers share it, so a node
-    /// that relays many heartbeats opens one set of connections.
+    /// Returns a sibling that can replace silent connections. Concurrent callers share it, so a
+    /// node that relays many heartbeats opens one set of connections.
     pub(crate) fn spare(&self) -> Arc<Self> {
         let forwarding = self.forwarding().clone();
         let mut shared = self.spare.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,7 +1,7 @@
 //! Measures the round trip to each peer with the conditions that the nodes exchange.
 //!
-//! A condition has its sender's time. The receiver returns that time in its next condition, advanced
-//! by how long it has held it, so the two clocks need not agree.
+//! A condition has its sender's time. The receiver returns that time in its next condition,
+//! advanced by how long it has held it, so the two clocks need not agree.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
