@@ -101,6 +101,16 @@ pub(super) async fn read_at_leader(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOu
     reply
 }
 
+/// Passes a read to the leader, which sees only this node's rights. The caller's are checked here.
+pub(super) async fn forward_read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
+    if pass.is_bound()
+        && let Err(refusal) = Reading::new(&ctx, &pass, asked.clone()).job().await
+    {
+        return Reply::Refused(refusal);
+    }
+    forward::to_leader(&ctx, &pass, Request::ReadOutputAtLeader(asked)).await
+}
+
 /// A request in progress.
 struct Reading<'a> {
     ctx: &'a Ctx,

@@ -27,10 +27,16 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts watching. All nodes must be running.
-    pub fn start(cluster: &Cluster) -> Self {
+    /// Starts watching a test that has no cluster.
+    pub fn of_timer() -> Self {
         let mut watchdog = Self { alive: Arc::default(), probes: Vec::new() };
         watchdog.probe("a timer", || sleep(NAP).elapsed().saturating_sub(NAP));
+        watchdog
+    }
+
+    /// Starts watching. All nodes must be running.
+    pub fn start(cluster: &Cluster) -> Self {
+        let mut watchdog = Self::of_timer();
         let file = File::create(cluster.dir().join("watchdog")).unwrap();
         watchdog.probe("a disk sync", move || {
             let started = sleep(WINDOW);

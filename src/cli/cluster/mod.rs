@@ -164,8 +164,13 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
         ClusterVerb::Remove(args) => members::remove(args, session, out),
         ClusterVerb::MayStop(args) => {
             let tls = credentials::encryption()?;
+            let (names, deadline) = (Names::default(), Deadline::after(session.limit()));
             let is_ready = |addr: &str| {
-                let names = one_request::look_up(&[addr.to_owned()], LOOKUP_TIME_MAX);
+                one_request::look_up(
+                    &names,
+                    &[addr.to_owned()],
+                    deadline.left_at_most(LOOKUP_TIME_MAX),
+                );
                 ask_ready(&names, addr, tls.as_ref(), READY_TIME_MAX).is_ok()
             };
             members::may_stop(args, &is_ready, session, out)
@@ -483,7 +488,8 @@ fn ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
     let addrs = &session.target().addrs;
     let tls = credentials::encryption()?;
     let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
-    let names = one_request::look_up(addrs, deadline.left_at_most(LOOKUP_TIME_MAX));
+    let names = Names::default();
+    one_request::look_up(&names, addrs, deadline.left_at_most(LOOKUP_TIME_MAX));
     loop {
         let answers: Vec<Result<(), String>> = addrs
             .iter()

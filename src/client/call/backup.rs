@@ -6,6 +6,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{Either, join_all, pending, select};
@@ -21,14 +22,21 @@ use crate::wire::message::Reply;
 /// leader answers pings at once, so it gets no further connections.
 const PING_TIME: Duration = Duration::from_millis(125);
 
+/// A leader that is short of CPU answers pings late, and needs no handshakes on top. After a false
+/// alarm, pings therefore get more time for a while.
+const SLOW_PING_TIME: Duration = Duration::from_millis(375);
+const SLOW_FOR: Duration = Duration::from_secs(10);
+
 /// Runs `call` on `pool`, and also on a spare pool once a connection is silent. If the second call
 /// succeeds first, its connections replace those of `pool`.
 pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Error>>>(
     pool: &Arc<Pool>,
     call: impl Fn(Arc<Pool>) -> F,
 ) -> Result<Reply, Error> {
+    let was_silent = AtomicBool::new(false);
     let backup = async {
         silence(pool).await;
+        was_silent.store(true, Ordering::Relaxed);
         let spare = pool.spare();
         spare.dial_all();
         // A new connection may be rejected for a changed token, while the old one is still valid.
@@ -37,7 +45,12 @@ pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Erro
         reply
     };
     match select(pin!(call(Arc::clone(pool))), pin!(backup)).await {
-        Either::Left((result, _)) => result,
+        Either::Left((result, _)) => {
+            if result.is_ok() && was_silent.load(Ordering::Relaxed) {
+                *pool.last_false_alarm() = Some(clock::now());
+            }
+            result
+        }
         Either::Right((reply, _)) => Ok(reply),
     }
 }
@@ -46,7 +59,10 @@ pub(in crate::client) async fn with_backup<F: Future<Output = Result<Reply, Erro
 async fn silence(pool: &Pool) {
     loop {
         tasks::sleep(PING_TIME).await;
-        let (busy, until) = (pool.busy_connections(), clock::now().after(PING_TIME));
+        let now = clock::now();
+        let is_slow = pool.last_false_alarm().is_some_and(|at| now < at.after(SLOW_FOR));
+        let until = now.after(if is_slow { SLOW_PING_TIME } else { PING_TIME });
+        let busy = pool.busy_connections();
         let pings = busy.iter().map(|connection| Connection::is_silent(connection, until));
         if join_all(pings).await.contains(&true) {
             return;

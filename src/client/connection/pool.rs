@@ -38,6 +38,8 @@ pub(crate) struct Pool {
     faults: Arc<Mutex<DialFaults>>,
     forwarding: Mutex<Forwarding>,
     spare: Mutex<Weak<Self>>,
+    /// When a connection last answered although it had seemed silent.
+    last_false_alarm: Mutex<Option<Moment>>,
     is_closed: AtomicBool,
 }
 
@@ -67,6 +69,7 @@ impl Pool {
             faults,
             forwarding: Mutex::default(),
             spare: Mutex::default(),
+            last_false_alarm: Mutex::default(),
             is_closed: AtomicBool::new(false),
         })
     }
@@ -92,6 +95,10 @@ impl Pool {
             *shared = Arc::downgrade(&spare);
             spare
         })
+    }
+
+    pub(crate) fn last_false_alarm(&self) -> MutexGuard<'_, Option<Moment>> {
+        self.last_false_alarm.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces all open connections with those of `spare`. Requests in flight still finish.

@@ -28,12 +28,10 @@ pub fn ask(
 
 /// Looks up all names together. A silent name server takes longer than a node may take to respond.
 #[cfg(feature = "server")]
-pub(crate) fn look_up(addrs: &[String], patience: Duration) -> Names {
-    let names = Names::default();
+pub(crate) fn look_up(names: &Names, addrs: &[String], patience: Duration) {
     let named = addrs.iter().filter(|addr| addr.parse::<std::net::SocketAddr>().is_err());
     // A request reports the failure of its lookup.
     tasks::block_on(futures::future::join_all(named.map(|addr| names.find(addr, patience))));
-    names
 }
 
 /// Like [`ask`], with the results of earlier lookups.

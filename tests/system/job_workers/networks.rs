@@ -12,7 +12,8 @@ use async_std::future::timeout;
 use async_std::task::block_on;
 use raftq::client::output::Heard;
 use raftq::types::{Incarnation, NodeId, Term, WorkerId};
-use raftq::wire::message::{Reply, Request};
+use raftq::wire::message::{Code, Reply, Request};
+use raftq::wire::output::ReadOutput;
 use raftq::{CallOptions, Client, Job};
 use socket2::SockRef;
 
@@ -20,7 +21,9 @@ use super::commands::{Process, ask, cluster, worker_token};
 use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::probe::add_token;
+use crate::support::repeat::repeat;
 use crate::support::scripted_node::{Line, Node, hint};
+use crate::support::watchdog::{STALL, Watchdog};
 
 /// The time that a byte takes at 1 Mbit/s.
 const MEGABIT: Duration = Duration::from_micros(8);
@@ -63,7 +66,10 @@ fn carry(
     to.set_nodelay(true).ok();
     thread::spawn(move || {
         for (read_at, packet) in packets {
-            thread::park_timeout(delay.saturating_sub(read_at.elapsed()));
+            // The channel can leave a wake-up behind.
+            while read_at.elapsed() < delay {
+                thread::park_timeout(delay.saturating_sub(read_at.elapsed()));
+            }
             to.write_all(&packet).ok();
         }
         to.shutdown(Shutdown::Both).ok();
@@ -102,16 +108,42 @@ fn every_node_relays_full_output_with_tls() {
     let id = id.parse().unwrap();
     let read = Request::ReadFullOutput { id, fence: None, from: 0, relayed: false };
     for node in cluster.ids() {
-        until("the node relays", || ask(cluster.addr(node), &token, read.clone()).ok());
+        let reply = until("the node relays", || ask(cluster.addr(node), &token, read.clone()).ok());
+        assert!(String::from_utf8_lossy(&reply.to_frame(0).body).contains(&numbers(1000)));
+    }
+}
+
+/// Starts three nodes that a client without name lookups reaches only through its seeds.
+fn cluster_behind_names(name: &str) -> Cluster {
+    let mut cluster = Cluster::start(name, 3, &[]);
+    let named = |id| cluster.addr(id).replace("127.0.0.1", "localhost");
+    let names: Vec<_> = cluster.ids().into_iter().map(named).collect();
+    advertise(&mut cluster, &names);
+    cluster
+}
+
+#[test]
+fn follower_forwards_no_read_of_output_in_another_queue() {
+    let cluster = cluster_behind_names("relay queues");
+    let id = submit(&cluster, &[], "echo secret");
+    cluster.ok(&["wait", &id]);
+    let read =
+        ReadOutput { id: id.parse().unwrap(), fence: None, from: 0, over: false, wait_ms: 0 };
+    for (queue, expected) in [("default", None), ("mail", Some(Code::NotFound))] {
+        let token = add_token(&cluster, queue, &["--role", "reader", "--queue", queue]);
+        for node in cluster.ids() {
+            let builder = Client::builder().seeds([cluster.addr(node)]).token(&token);
+            let client = builder.look_up(|_| Err(io::Error::other("outside"))).build().unwrap();
+            let request = Request::ReadOutputAtLeader(read.clone());
+            let reply = block_on(client.call(request, CallOptions::timeout(PATIENCE)));
+            assert_eq!(reply.err().map(|error| error.refusal().unwrap().code), expected);
+        }
     }
 }
 
 #[test]
 fn live_output_is_read_through_any_one_node() {
-    let mut cluster = Cluster::start("relay live", 3, &[]);
-    let named = |id| cluster.addr(id).replace("127.0.0.1", "localhost");
-    let names: Vec<_> = cluster.ids().into_iter().map(named).collect();
-    advertise(&mut cluster, &names);
+    let cluster = cluster_behind_names("relay live");
     let gate = Gate::new(&cluster, "gate");
     let id = submit(&cluster, &["--lease", "5m"], &format!("echo early; {}", gate.shell()));
     runner(&cluster, &id, 1);
@@ -183,11 +215,14 @@ fn calls_that_are_dropped_after_a_second_find_the_next_leader() {
     until("a submit after the election", submit);
 }
 
-fn heartbeat(client: &Client, timeout_ms: u64) {
+/// Sends a heartbeat, which must succeed in time. Returns an error if this process has stalled.
+fn heartbeat(client: &Client, timeout_ms: u64) -> Result<(), String> {
     let (worker, incarnation) = (WorkerId::new("w").unwrap(), Incarnation(1));
     let request = Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() };
-    block_on(client.call(request, CallOptions::timeout(Duration::from_millis(timeout_ms))))
-        .unwrap();
+    let options = CallOptions::timeout(Duration::from_millis(timeout_ms));
+    let watchdog = Watchdog::of_timer();
+    let result = block_on(client.call(request, options));
+    watchdog.assert(result.is_ok(), STALL, &format!("{result:?}"))
 }
 
 fn acknowledge(line: &Line, corr: u32) {
@@ -197,32 +232,37 @@ fn acknowledge(line: &Line, corr: u32) {
 
 #[test]
 fn heartbeats_move_from_a_silent_connection_to_a_new_one() {
-    let node = Node::bind();
-    let client = Client::builder().seeds([&node.addr]).build().unwrap();
-    let (asked, lines) = mpsc::channel();
-    node.serve_pings(false, move |line, corr, _| {
-        asked.send(line.number).unwrap();
-        if line.number > 0 {
-            acknowledge(line, corr);
-        }
+    repeat("heartbeats without a stall", 5, || {
+        let node = Node::bind();
+        let client = Client::builder().seeds([&node.addr]).build().unwrap();
+        let (asked, lines) = mpsc::channel();
+        node.serve_pings(false, move |line, corr, _| {
+            asked.send(line.number).unwrap();
+            if line.number > 0 {
+                acknowledge(line, corr);
+            }
+        });
+        // A connection counts as broken only after 2 s.
+        heartbeat(&client, 1500)?;
+        lines.try_iter().for_each(drop);
+        heartbeat(&client, 1500)?;
+        assert_ne!(lines.recv().unwrap(), 0, "the silent connection is not used again");
+        Ok::<(), String>(())
     });
-    // A connection counts as broken only after 2 s.
-    heartbeat(&client, 1500);
-    lines.try_iter().for_each(drop);
-    heartbeat(&client, 1500);
-    assert_ne!(lines.recv().unwrap(), 0, "the silent connection is not used again");
 }
 
 #[test]
 fn heartbeat_finds_the_successor_of_a_silent_leader_before_it_times_out() {
-    let (mut old, mut new) = (Node::bind(), Node::bind());
-    old.welcome.nodes.push((NodeId(2), new.addr.clone()));
-    old.welcome.leader = Some(hint(&old.addr, 1));
-    new.welcome.leader = Some(hint(&new.addr, 2));
-    let client = Client::builder().seeds([&old.addr]).build().unwrap();
-    old.serve_pings(false, |_, _, _| {});
-    new.serve(|line, corr, _| acknowledge(line, corr));
-    heartbeat(&client, 990);
+    repeat("a heartbeat without a stall", 5, || {
+        let (mut old, mut new) = (Node::bind(), Node::bind());
+        old.welcome.nodes.push((NodeId(2), new.addr.clone()));
+        old.welcome.leader = Some(hint(&old.addr, 1));
+        new.welcome.leader = Some(hint(&new.addr, 2));
+        let client = Client::builder().seeds([&old.addr]).build().unwrap();
+        old.serve_pings(false, |_, _, _| {});
+        new.serve(|line, corr, _| acknowledge(line, corr));
+        heartbeat(&client, 990)
+    });
 }
 
 #[test]
@@ -239,7 +279,7 @@ fn busy_leader_that_answers_pings_gets_no_second_heartbeat() {
     // A stall of this host can delay a ping.
     until("a heartbeat without a new connection", || {
         let before = seen.connections();
-        heartbeat(&client, 20_000);
+        heartbeat(&client, 20_000).unwrap();
         (seen.connections() == before).then_some(())
     });
 }
