@@ -1,6 +1,8 @@
 //! The Rust client of `scripts/faults/links_clients.py`, which has its usage. It also builds as an
 //! example of release 0.4.0.
 
+#![expect(clippy::print_stdout, reason = "the script that runs this reads stdout")]
+
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;

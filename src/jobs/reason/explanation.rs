@@ -5,6 +5,8 @@ use crate::jobs::job::Status;
 use crate::jobs::reason::{Chosen, JobReason, ReasonKeys, count, roughly, worded_reason};
 use crate::types::{Index, JobId, Millis, QueueName, Tag, WorkerId};
 
+const WAITS_FOR_ELEMENTS: &str = "It is waiting for its elements.";
+
 /// Explains the state of a job as of one log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DetailedExplanation {
@@ -32,22 +34,26 @@ impl DetailedExplanation {
         self.reasons.iter().map(|it| ReasonKeys { text: self.sentence(it), ..it.clone().into() })
     }
 
+    /// A name also matches the released form of its reason.
+    fn has_reason(&self, name: &str) -> bool {
+        self.reasons.iter().any(|it| it.name() == name)
+    }
+
     /// Formats a reason as a sentence, with times relative to `now_ms`.
     pub(crate) fn sentence(&self, reason: &JobReason) -> String {
         let queue = &self.queue;
         let left = |at: &Millis| roughly(at.since(self.now_ms));
         let ago = |at: &Millis| roughly(self.now_ms.since(*at));
-        // A name also matches the released form of its reason.
-        let has_reason = |name| self.reasons.iter().any(|it| it.name() == name);
         match reason {
             JobReason::Delayed { until_ms } => {
                 format!("It is scheduled to start in {}.", left(until_ms))
             }
             JobReason::Retry { attempt, until_ms, exit_code, error } => {
                 let before = attempt.saturating_sub(1);
-                let will_fail = has_reason("stale_inputs");
                 let when = match until_ms {
-                    Some(at) if will_fail => format!("is due in {}", left(at)),
+                    Some(at) if self.has_reason("stale_inputs") => {
+                        format!("is due in {}", left(at))
+                    }
                     Some(at) => format!("starts in {}", left(at)),
                     None => "is pending".into(),
                 };
@@ -57,9 +63,7 @@ impl DetailedExplanation {
             JobReason::After { job, status, worker, more } => {
                 after(*job, *status, worker.as_ref(), *more)
             }
-            JobReason::Batch { .. } if has_reason("array") => {
-                "It is waiting for its elements.".into()
-            }
+            JobReason::Batch { .. } if self.has_reason("array") => WAITS_FOR_ELEMENTS.into(),
             JobReason::Batch { open, submitted, is_closed } => batch(*open, *submitted, *is_closed),
             JobReason::Paused { since_ms } => {
                 format!("Queue '{queue}' has been paused for {}.", ago(since_ms))
@@ -127,7 +131,7 @@ impl DetailedExplanation {
             JobReason::Ended { since_ms, attempt, worker, exit_code, error } => {
                 let by = match worker {
                     Some(worker) => format!(", in attempt {attempt} on {worker}"),
-                    None if has_reason("array") => String::new(),
+                    None if self.has_reason("array") => String::new(),
                     None => format!(", before attempt {attempt} started"),
                 };
                 let how = format_result(*exit_code, error.as_deref());
