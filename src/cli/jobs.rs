@@ -8,6 +8,7 @@ use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
+pub use crate::cli::support::job_output::describe_end;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::read_options::{ReadArgs, Seen};
@@ -452,18 +453,6 @@ pub(super) fn name_unchanged(ids: &[JobId], done: &str, failure: &Failure, sessi
             narrate(&format!("raftq: job {id}: not {done}"));
         }
     }
-}
-
-#[must_use]
-pub fn describe_end(job: &JobView) -> String {
-    let mut line = format!("{}  {}", job.id, job.status.as_str());
-    if let Some(code) = job.exit_code {
-        line.push_str(&format!("  exit code {code}"));
-    }
-    if let Some(error) = &job.error {
-        line.push_str(&format!("  {}", plain(error)));
-    }
-    line
 }
 
 /// Prints the job as of `when`: one line per field, then its output.

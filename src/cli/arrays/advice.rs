@@ -1,7 +1,6 @@
 //! Names the command to use where an array's id does not stand for its elements.
 
 use crate::cli::arrays::counts;
-use crate::cli::jobs::ASKED_AT_ONCE_MAX;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
 use crate::jobs::dependencies::workflow::{CONSEQUENCES_MAX, Workflow};
@@ -9,9 +8,12 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::count;
 use crate::types::JobId;
 
+/// Maximum number of ids that are searched for arrays, which takes one request.
+const EXAMINED_MAX: usize = 128;
+
 /// Returns the arrays among the first of `ids`. This only serves advice, so errors are ignored.
 pub(in crate::cli) fn arrays_among(ids: &[JobId], session: &Session) -> Vec<JobView> {
-    let jobs = ids.chunks(ASKED_AT_ONCE_MAX).next().and_then(|ids| session.get_all(ids).ok());
+    let jobs = ids.chunks(EXAMINED_MAX).next().and_then(|ids| session.get_all(ids).ok());
     jobs.into_iter().flatten().flatten().filter(|job| counts(job).is_some()).collect()
 }
 

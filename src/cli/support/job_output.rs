@@ -1,10 +1,10 @@
-//! Prints the output that a job's record holds.
+//! Prints the output and the outcome that a job's record holds.
 
 use std::io::{self, Write};
 
-use crate::cli::jobs;
 use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::output::Out;
+use crate::format::display::plain;
 use crate::format::json::JobShape;
 use crate::jobs::job::JobView;
 use crate::jobs::output_layout::Stream;
@@ -44,7 +44,7 @@ fn end_of_output(
 ) -> Result<(), Failure> {
     printed.and_then(|()| out.flush()).map_err(|failure| {
         let why = format!("its output was not printed: {}", failure.message);
-        Failure { message: format!("{}; {why}", jobs::describe_end(job)), ..failure }
+        Failure { message: format!("{}; {why}", describe_end(job)), ..failure }
     })?;
     if is_cut {
         let what = if job.is_stdout_cut() { "output" } else { "stderr" };
@@ -55,4 +55,16 @@ fn end_of_output(
         ));
     }
     Ok(())
+}
+
+#[must_use]
+pub fn describe_end(job: &JobView) -> String {
+    let mut line = format!("{}  {}", job.id, job.status.as_str());
+    if let Some(code) = job.exit_code {
+        line.push_str(&format!("  exit code {code}"));
+    }
+    if let Some(error) = &job.error {
+        line.push_str(&format!("  {}", plain(error)));
+    }
+    line
 }

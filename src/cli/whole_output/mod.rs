@@ -11,9 +11,8 @@ use bytes::BytesMut;
 pub(super) use follow::Follower;
 pub(super) use reader::{Next, Piece, Position};
 
-use crate::cli::jobs;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
-use crate::cli::support::job_output::print_output;
+use crate::cli::support::job_output::{describe_end, print_output};
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::format::display::grouped;
@@ -50,7 +49,7 @@ pub(super) fn print(job: &JobView, session: &Session, out: &mut Out) -> Outcome 
         Ok(()) => out.flush().map(|()| Exit::Ok),
         Err(CopyError::Write(failure)) => {
             let why = format!("its output was not printed: {}", failure.message);
-            Err(Failure { message: format!("{}; {why}", jobs::describe_end(job)), ..failure })
+            Err(Failure { message: format!("{}; {why}", describe_end(job)), ..failure })
         }
         Err(CopyError::Incomplete(why)) => {
             if position.offset == 0 {

@@ -40,20 +40,16 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     let status = |machine: &Machine, id| machine.job(id).map(|job| job.status);
     for _ in 0..ROUNDS_MAX {
         scenario.wait_until("the job after an array does not finish", &|machine| {
-            status(machine, merge).is_none_or(Status::is_final)
+            [array, merge].into_iter().all(|id| status(machine, id).is_none_or(Status::is_final))
         })?;
         let machine = scenario.world.leader_machine().ok_or("there is no leader")?;
-        if status(machine, merge) != Some(Status::Failed) {
+        let jobs = elements.iter().copied().chain([merge]);
+        let ids: Vec<_> = jobs.filter(|id| status(machine, *id) == Some(Status::Failed)).collect();
+        if ids.is_empty() {
             return scenario.wait_until("the elements outlive their reader", &|machine| {
-                elements
-                    .iter()
-                    .filter(|id| status(machine, **id) == Some(Status::Completed))
-                    .count()
-                    < 2
+                elements.iter().filter_map(|id| machine.job(*id)).count() < 2
             });
         }
-        let ids = elements.iter().copied().chain([merge]);
-        let ids = ids.filter(|id| status(machine, *id) == Some(Status::Failed)).collect();
         scenario.call(Request::RetryJobs { ids })?;
     }
     Err("the job after an array fails in every retry".into())

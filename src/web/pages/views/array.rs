@@ -15,7 +15,7 @@ use crate::web::pages::actions::{DEPENDENTS, Operation};
 use crate::web::pages::layout::{Content, Frame, Seen};
 use crate::web::pages::search::failure::{self, GROUPED_MAX};
 use crate::web::pages::search::{State, Terms};
-use crate::web::pages::views::{batch_members, job_edit, job_relations, wait_reasons};
+use crate::web::pages::views::{job_edit, job_relations, wait_reasons};
 use crate::web::pages::widgets::buttons::{confirmed, primary};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{badge, count, number, short};
@@ -23,7 +23,7 @@ use crate::web::pages::widgets::links::{
     breadcrumb, job_url, list_url, to_batch, to_queue, workflow_url,
 };
 use crate::web::pages::widgets::states::state_badge;
-use crate::web::pages::widgets::{body, failure_box, options};
+use crate::web::pages::widgets::{batch_members, body, failure_box, options};
 
 /// Maximum number of different errors to list.
 const ERRORS_MAX: usize = 20;

@@ -7,7 +7,7 @@ use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::layout::{Content, Tab, draw};
 use crate::web::pages::views::array;
-use crate::web::pages::views::batch_members::{members, progress};
+use crate::web::pages::widgets::batch_members::{members, progress};
 use crate::web::pages::widgets::buttons::confirmed;
 use crate::web::pages::widgets::display::{badge, short};
 use crate::web::pages::widgets::job_table;

@@ -2,7 +2,6 @@
 
 mod array;
 pub(super) mod batch;
-mod batch_members;
 mod certificates;
 pub(super) mod cluster;
 pub(super) mod cron;

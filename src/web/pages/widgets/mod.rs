@@ -1,6 +1,7 @@
 //! The parts that several pages share.
 
 pub(crate) mod ansi;
+pub(crate) mod batch_members;
 pub(crate) mod body;
 pub(crate) mod buttons;
 pub(crate) mod copy_commands;

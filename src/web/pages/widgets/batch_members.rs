@@ -22,7 +22,7 @@ const ORDER: [Status; 5] =
     [Status::Failed, Status::Running, Status::Pending, Status::Cancelled, Status::Completed];
 
 /// `total` may include members that are not submitted yet. `one` and `many` name a member.
-pub(super) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) -> Markup {
+pub(crate) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) -> Markup {
     let finished = counts.submitted() - counts.open;
     let parts = [
         ("completed", counts.completed),
@@ -43,7 +43,7 @@ pub(super) fn progress(counts: &Members, total: u64, (one, many): (&str, &str)) 
     }
 }
 
-pub(super) fn members(
+pub(crate) fn members(
     seen: &Seen<'_>,
     frame: &Frame,
     id: JobId,
