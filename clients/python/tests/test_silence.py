@@ -255,6 +255,20 @@ class SlowLink(Case):
         self.assertEqual(found["body"]["payload"], payload)
         self.assertLess(link.byte_count, 2.1 * len(payload))
 
+    def test_large_request_is_not_sent_to_a_follower_first(self):
+        self.start(3)
+        follower, payload = self.cluster.leader() % 3, os.urandom(200_000)
+        self.client([self.addrs[follower]]).submit(payload=b"")  # The follower knows its leader.
+        for has_read in (False, True):
+            client, real = self.client([self.addrs[follower]]), raftq.Connection._write
+            if has_read:  # as Celery does when it connects
+                client.call(raftq._core._PING, {})
+            with mock.patch.object(raftq.Connection, "_write", autospec=True) as write:
+                write.side_effect = real
+                job = client.submit(payload=payload, queue="idle")
+            self.assertEqual(sum(payload in call.args[1] for call in write.call_args_list), 1)
+            self.assertEqual(client.get(job)["body"]["payload"], payload)
+
     def test_slow_frame_outlasts_only_the_timeout_of_a_workers_own_client(self):
         self.start(1, has_links=True)
         client, payload = self.client(timeout=1), os.urandom(1 << 20)

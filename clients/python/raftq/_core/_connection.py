@@ -12,10 +12,10 @@ import time
 from typing import Iterator, Optional, Sequence, Tuple
 
 from ._base import (
-    ANSWER, BODY_BYTES_MAX, CONNECT_SECONDS, ConnectionFailed, HEADER_BYTES, HELLO, IGNORABLE, Map, NODES, PAUSE_FIRST,
-    PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected, TIMEOUT_SLACK_SECONDS, UNREAD_BYTES_MAX, WELCOME,
-    _BROKEN_SECONDS, _DIAL_SECONDS, _KIND_LEVELS, _LEVEL_NEEDED_MAX, _PING, _PINGED_BYTES_MAX, _PING_SECONDS,
-    _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
+    ANSWER, BODY_BYTES_MAX, CHANGES, CONNECT_SECONDS, ConnectionFailed, HEADER_BYTES, HELLO, IGNORABLE, Map, NODES,
+    NOT_LEADER, PAUSE_FIRST, PREAMBLE, REFUSED, REJECT, RaftqError, Refused, Rejected, TIMEOUT_SLACK_SECONDS,
+    UNREAD_BYTES_MAX, WELCOME, _BROKEN_SECONDS, _DIAL_SECONDS, _KIND_LEVELS, _LEVEL_NEEDED_MAX, _PING,
+    _PINGED_BYTES_MAX, _PING_SECONDS, _SHARED_ANSWERS, _SLOW_BYTES_PER_SECOND, _UNREPEATABLE)
 from ._frames import _prove, _tls_failure, _token, decode_frame, encode_frame, hello_body, is_here, level_of
 from ._dial import _Dialer, _Wait, _host_and_port
 
@@ -71,6 +71,7 @@ class Connection:
         if kind != WELCOME or self.welcome.get("version") != 1:
             raise ConnectionFailed("invalid handshake response: expected WELCOME or REJECT")
         self.limit = self.welcome.get("frame_bytes_max") or BODY_BYTES_MAX
+        self._leader_hint: Optional[Map] = self.welcome.get("leader")  # until the first change, since it may be stale
 
     def request(self, kind: int, body: Map, deadline: float) -> Map:
         """Sends a request and returns the body of its reply; Refused if it was refused."""
@@ -82,6 +83,12 @@ class Connection:
         data = encode_frame(kind, self.corr, body)
         if len(data) - HEADER_BYTES > self.limit:
             raise ValueError(f"the request exceeds this node's size limit ({self.limit} bytes)")
+        if self._leader_hint and kind in CHANGES:
+            leader, self._leader_hint = self._leader_hint, None
+            # A follower would read all of a large request before it names the leader again.
+            if leader["id"] != self.welcome["node"] and len(data) > _PINGED_BYTES_MAX and not body.get("forward"):
+                text = f"node {leader['id']} at {leader['addr']} leads term {leader['term']}"
+                raise Refused.from_map({"code": NOT_LEADER, "name": "NOT_LEADER", "message": text, "leader": leader})
         self._is_mid_request, self._overtime, self._used_at = True, 0.0, time.monotonic()
         try:
             self._write(data, deadline)
