@@ -17,13 +17,14 @@ const [node = ''] = (await Cluster.start(1)).addrs;
 /** A TCP proxy to the node. `silence` drops all further data of the open connections. */
 async function startLink(t: TestContext, bytesPerMs = Infinity) {
   const [sockets, silent] = [new Set<Socket>(), new Set<Socket>()];
-  const link = { bytes: 0, sockets, silence: () => sockets.forEach((it) => silent.add(it)) };
+  const silence = () => sockets.forEach((it) => silent.add(it));
+  const link = { bytes: 0, isFrozen: false, sockets, silence };
   const carry = async (from: Socket, to: Socket) => {
     sockets.add(from.on('error', () => undefined));
     for await (const chunk of from as AsyncIterable<Buffer>) {
       link.bytes += chunk.length;
       if (bytesPerMs < Infinity) await sleep(chunk.length / bytesPerMs);
-      if (!silent.has(from)) to.write(chunk);
+      if (!silent.has(from) && !link.isFrozen) to.write(chunk);
     }
   };
   const server = createServer((near) => {
@@ -46,6 +47,26 @@ test('calls leave a frozen node, although each is aborted before it times out', 
   await until('a result', () => job.result({ signal: AbortSignal.timeout(1000) }).catch(() => 0));
 });
 
+for (const callers of [1, 3]) {
+  test(`aborted long polls stay on a healthy node, ${callers} at a time`, async (t) => {
+    let strays = 0;
+    const other = await serve((_request, response) => {
+      strays++;
+      response.destroy();
+    });
+    t.after(other.close);
+    const app = new App({ addrs: [node, other.address] });
+    const job = await app.declare('never', { queue: 'unserved' }).submit();
+    await Promise.all(Array.from({ length: callers }, async () => {
+      for (const ms of callers === 1 ? [1000, 1000, 1000, 1000] : [2800, 200]) {
+        await assert.rejects(job.result({ signal: AbortSignal.timeout(ms) }));
+      }
+    }));
+    await job.info();
+    assert.equal(strays, 0);
+  });
+}
+
 test('an error names a lookup that gets no response', async (t) => {
   t.mock.method(dns, 'lookup', () => new Promise(() => undefined));
   const app = new App({ addrs: 'silent.invalid:7101', requestTimeout: 300 });
@@ -63,6 +84,32 @@ test('a large result crosses 1 Mbit/s once in each direction', async (t) => {
   // A job's JSON has the result under two keys.
   assert.ok(link.bytes < 3.5 * 420_000, `${link.bytes} bytes`);
 });
+
+for (const fault of ['a frozen node', 'a NAT restart']) {
+  test(`a large report leaves a dead connection after ${fault}`, async (t) => {
+    const link = await startLink(t);
+    const isFrozen = fault === 'a frozen node';
+    const app = new App({ addrs: isFrozen ? [link.address, node] : link.address, logger: quiet });
+    const options = { queue: isFrozen ? 'frozen' : 'forgotten' };
+    let [starts, silencedAt] = [0, 0];
+    app.task('fill', options, (size: number) => {
+      if (size > 1 && ++starts === 1) {
+        link.isFrozen = isFrozen;
+        link.silence();
+        silencedAt = performance.now();
+      }
+      return 'x'.repeat(size);
+    });
+    work(t, app);
+    const fill = new App({ addrs: node }).declare<number, string>('fill', options);
+    // The first reports leave a connection for the next one.
+    for (const size of [1, 1, 1, 900_000]) await (await fill.submit(size)).result();
+    const elapsedMs = performance.now() - silencedAt;
+    // At 0.5 Mbit/s, the report would take 14 s.
+    assert.ok(elapsedMs < 7000, `${elapsedMs} ms`);
+    assert.equal(starts, 1);
+  });
+}
 
 test('a worker keeps its jobs when many idle connections go silent', async (t) => {
   const link = await startLink(t);

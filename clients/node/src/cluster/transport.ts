@@ -21,6 +21,12 @@ const RESPONSE_MS = 2500;
 /** Half of 1 Mbit/s. A slower worker may time out while it reports a large result. */
 const SLOW_BYTES_PER_MS = 64;
 
+/** A try that gets this much time for its upload can lose that time again. */
+const LONG_UPLOAD_MS = 250;
+
+/** An urgent request that is unanswered for this long shows that a link is dead, and not slow. */
+const SILENT_MS = 2000;
+
 // The pause between tries doubles from the first to the second value.
 const PAUSE_MS = 10;
 const PAUSE_MS_MAX = 1000;
@@ -45,7 +51,7 @@ export interface RequestOptions {
   isRead?: boolean;
   /** The response can be large, so its transfer may outlast the request's timeout. */
   isLarge?: boolean;
-  /** Each try gets the time that so many bytes take on a slow link. */
+  /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
   /** A POST without a `signal` that is repeated all the time, and may use a `DirectConnection`. */
   isFrequent?: boolean;
@@ -60,6 +66,10 @@ interface Message {
   encodeBody: () => Buffer | undefined;
   signal: AbortSignal | undefined;
   isRead: boolean;
+  /** The part of each try's time that is for a long upload, or 0. */
+  uploadMs: number;
+  /** A healthy node responds at once, as to a heartbeat. */
+  isProbe: boolean;
   /** Until then, only a pause in the transfer of a response is a timeout. */
   transferEnd: number;
   isFrequent: boolean;
@@ -155,9 +165,11 @@ export class Transport {
   readonly #urlAgent: NodeAgent;
   readonly #permits = new Semaphore(REQUESTS_MAX);
   readonly #direct = new Map<Address, DirectConnection | 'opening'>();
+  /** For each long upload in flight: what takes its extra time away, and its node. */
+  readonly #uploads = new Map<() => void, Address>();
   /** The index of the node that gets the next request. */
   #current = 0;
-  /** When the first aborted try began that this node has left unanswered, with all later ones. */
+  /** Since when callers have aborted tries at this node, without any response from it. */
   #silentSince: number | undefined;
 
   constructor(connection: Connection, warn: (message: string) => void) {
@@ -172,6 +184,11 @@ export class Transport {
   /** The default time for all tries of a request. */
   get requestMs(): number {
     return this.#connection.requestMs;
+  }
+
+  /** Whether the node may be frozen. Only a request that is not a long poll can tell. */
+  get isInDoubt(): boolean {
+    return this.#silentSince !== undefined;
   }
 
   /** Sends further requests to the next node. */
@@ -199,14 +216,20 @@ export class Transport {
   /** Returns the JSON response. `path` is relative to `/api/v1/`. */
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
     const { timeoutMs = this.#connection.requestMs, uploadBytes = 0, isUrgent, signal } = options;
-    const waitMs = (options.waitMs ?? 0) + Math.floor(uploadBytes / SLOW_BYTES_PER_MS);
+    const slowMs = Math.floor(uploadBytes / SLOW_BYTES_PER_MS);
+    const waitMs = (options.waitMs ?? 0) + slowMs;
     const deadline = performance.now() + timeoutMs + waitMs;
     const { body, isRead = method === 'GET', onUnknown } = options;
-    const { isLarge = false, isFrequent = false } = options;
+    const { isLarge = false } = options;
+    const uploadMs = slowMs >= LONG_UPLOAD_MS ? slowMs : 0;
+    const isFrequent = options.isFrequent === true && uploadMs === 0;
+    const isProbe = isUrgent === true && waitMs === 0;
     const encodeBody = bodyEncoder(body);
     const transferEnd = isLarge ? Infinity : deadline;
-    const message =
-      { method, path, encodeBody, signal, isRead, transferEnd, isFrequent, onUnknown };
+    const message = {
+      method, path, encodeBody, signal, isRead, uploadMs, isProbe, transferEnd, isFrequent,
+      onUnknown,
+    };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
@@ -241,7 +264,7 @@ export class Transport {
       const exchange = await this.#exchange(address, token, message, Math.max(1, timeoutMs));
       if (this.#current === index) {
         if (!('error' in exchange)) this.#silentSince = undefined;
-        else if (message.signal?.aborted) this.#noteAborted(began);
+        else if (message.signal?.aborted) this.#noteAborted(began, waitMs > 0);
       }
       message.signal?.throwIfAborted();
       const outcome = interpret(exchange);
@@ -279,9 +302,16 @@ export class Transport {
   }
 
   /** Leaves a frozen node even if callers abort every try before it can time out. */
-  #noteAborted(began: number): void {
-    if (this.#silentSince === undefined) this.#silentSince = began;
+  #noteAborted(began: number, isLongPoll: boolean): void {
+    // A healthy node is also silent during a long poll.
+    if (isLongPoll) this.#silentSince ??= performance.now();
+    else if (this.#silentSince === undefined) this.#silentSince = began;
     else if (performance.now() - this.#silentSince >= RESPONSE_MS) this.rotate();
+  }
+
+  /** The kernel buffers an upload, so only other requests can tell a dead link from a slow one. */
+  #noteSilent(address: Address): void {
+    for (const [shorten, target] of this.#uploads) if (target === address) shorten();
   }
 
   /** Opens a direct connection in the background. Until it is there, requests use `node:http`. */
@@ -298,7 +328,7 @@ export class Transport {
   #exchange(
     address: Address,
     token: string | undefined,
-    { method, path, encodeBody, signal, transferEnd, isFrequent }: Message,
+    { method, path, encodeBody, signal, uploadMs, isProbe, transferEnd, isFrequent }: Message,
     timeoutMs: number,
   ): Promise<Exchange> {
     const { host, port, prefix } = address;
@@ -309,6 +339,8 @@ export class Transport {
         return resolve(direct.post(path, token, body, timeoutMs));
       }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
+      // This precedes the timer for a new connection, whose failure would clear it.
+      const probe = isProbe ? setTimeout(() => this.#noteSilent(address), SILENT_MS) : undefined;
       const request = newRequest({
         host, port, method, path: `${prefix ?? ''}/api/v1/${path}`,
         agent: prefix === undefined ? this.#nodeAgent : this.#urlAgent,
@@ -318,6 +350,8 @@ export class Transport {
       const settle = (exchange: Exchange) => {
         state.isSettled = true;
         clearTimeout(timer);
+        clearTimeout(probe);
+        this.#uploads.delete(shorten);
         signal?.removeEventListener('abort', abort);
         resolve(exchange);
       };
@@ -332,6 +366,12 @@ export class Transport {
       // If the event loop was blocked, first read a response that has arrived meanwhile.
       const expire = () => setImmediate(fail, 'no response in time', true);
       let timer = setTimeout(expire, timeoutMs);
+      const shortEnd = performance.now() + timeoutMs - uploadMs;
+      const shorten = () => {
+        clearTimeout(timer);
+        timer = setTimeout(expire, Math.max(1, shortEnd - performance.now()));
+      };
+      if (uploadMs > 0) this.#uploads.set(shorten, address);
       signal?.addEventListener('abort', abort);
       request.on('error', fail);
       // The agent hands over only connected sockets.
@@ -343,6 +383,7 @@ export class Transport {
         request.end(body);
       });
       request.on('response', (response) => {
+        clearTimeout(probe);
         // A proxy may respond in chunks.
         const { 'content-length': length, connection } = response.headers;
         const isPlain = length !== undefined && connection !== 'close' && prefix === undefined;

@@ -108,7 +108,9 @@ export class Waiters {
 
   async #poll(kind: 'singles' | 'shared', waiters: Waiter[], waitMsMax: number): Promise<void> {
     const leftMs = Math.max(...waiters.map((waiter) => waiter.deadline)) - performance.now();
-    const waitMs = Math.ceil(Math.max(0, Math.min(leftMs, waitMsMax)));
+    // If callers abort every long poll, a plain read shows whether the node still responds.
+    const isCheck = kind === 'singles' && this.#transport.isInDoubt;
+    const waitMs = isCheck ? 0 : Math.ceil(Math.max(0, Math.min(leftMs, waitMsMax)));
     this.#inFlight[kind]++;
     try {
       const outcomes = await this.#request(waiters, waitMs);
