@@ -93,7 +93,7 @@ for (const fault of ['a frozen node', 'a NAT restart']) {
     const options = { queue: isFrozen ? 'frozen' : 'forgotten' };
     let [starts, silencedAt] = [0, 0];
     app.task('fill', options, (size: number) => {
-      if (size > 1 && ++starts === 1) {
+      if (size === 900_000 && ++starts === 1) {
         link.isFrozen = isFrozen;
         link.silence();
         silencedAt = performance.now();
@@ -102,8 +102,8 @@ for (const fault of ['a frozen node', 'a NAT restart']) {
     });
     work(t, app);
     const fill = new App({ addrs: node }).declare<number, string>('fill', options);
-    // The first reports leave a connection for the next one.
-    for (const size of [1, 1, 1, 900_000]) await (await fill.submit(size)).result();
+    // The first reports leave idle connections for the last one.
+    for (const size of [1, 1, 100_000, 900_000]) await (await fill.submit(size)).result();
     const elapsedMs = performance.now() - silencedAt;
     // At 0.5 Mbit/s, the report would take 14 s.
     assert.ok(elapsedMs < 7000, `${elapsedMs} ms`);

@@ -24,7 +24,7 @@ const SLOW_BYTES_PER_MS = 64;
 /** A try that gets this much time for its upload can lose that time again. */
 const LONG_UPLOAD_MS = 250;
 
-/** An urgent request that is unanswered for this long shows that a link is dead, and not slow. */
+/** A response that is overdue for this long shows that a link is dead, and not slow. */
 const SILENT_MS = 2000;
 
 // The pause between tries doubles from the first to the second value.
@@ -59,6 +59,8 @@ export interface RequestOptions {
   onUnknown?: () => void;
   signal?: AbortSignal | undefined;
 }
+
+type Agents = Record<'node' | 'url', NodeAgent>;
 
 interface Message {
   method: string;
@@ -161,8 +163,9 @@ export class Transport {
   readonly warn: (message: string) => void;
   readonly #connection: Connection;
   readonly #credentials: Credentials;
-  readonly #nodeAgent: NodeAgent;
-  readonly #urlAgent: NodeAgent;
+  readonly #agents: Agents;
+  /** Separate, so that a long upload cannot take the only connection that would show a fault. */
+  readonly #uploadAgents: Agents;
   readonly #permits = new Semaphore(REQUESTS_MAX);
   readonly #direct = new Map<Address, DirectConnection | 'opening'>();
   /** For each long upload in flight: what takes its extra time away, and its node. */
@@ -176,8 +179,12 @@ export class Transport {
     this.warn = warn;
     this.#connection = connection;
     this.#credentials = new Credentials(connection.credentials, warn);
-    this.#nodeAgent = new NodeAgent(connectToNode, this.#credentials);
-    this.#urlAgent = new NodeAgent(connectToUrl, this.#credentials);
+    const newAgents = () => ({
+      node: new NodeAgent(connectToNode, this.#credentials),
+      url: new NodeAgent(connectToUrl, this.#credentials),
+    });
+    this.#agents = newAgents();
+    this.#uploadAgents = newAgents();
     this.resolved = prefetch(connection.addresses.map(({ host }) => host));
   }
 
@@ -199,8 +206,7 @@ export class Transport {
 
   /** Makes further requests open new connections, because the idle ones may have gone silent. */
   closeIdle(): void {
-    this.#nodeAgent.closeIdle();
-    this.#urlAgent.closeIdle();
+    for (const agent of this.#allAgents()) agent.closeIdle();
     for (const direct of this.#direct.values()) {
       if (direct !== 'opening' && direct.isIdle) direct.close();
     }
@@ -208,8 +214,7 @@ export class Transport {
 
   /** Closes all connections, and fails the requests that use them. */
   close(): void {
-    this.#nodeAgent.destroy();
-    this.#urlAgent.destroy();
+    for (const agent of this.#allAgents()) agent.destroy();
     for (const direct of this.#direct.values()) if (direct !== 'opening') direct.close();
   }
 
@@ -245,6 +250,10 @@ export class Transport {
     } finally {
       this.#permits.release();
     }
+  }
+
+  #allAgents(): NodeAgent[] {
+    return [...Object.values(this.#agents), ...Object.values(this.#uploadAgents)];
   }
 
   async #failOver(message: Message, waitMs: number, retryMs: number, deadline: number) {
@@ -283,7 +292,10 @@ export class Transport {
       const { host, text } = address;
       const lookup = `no response from a name server to the lookup of ${host}`;
       failures.set(text, isUnresolved(host) ? lookup : outcome.message);
-      if ('error' in exchange && exchange.isTimeout) responseMs *= 2;
+      if ('error' in exchange && exchange.isTimeout) {
+        responseMs *= 2;
+        if (timeoutMs >= waitMs + SILENT_MS) this.#noteSilent(address);
+      }
       if ('error' in exchange && exchange.error instanceof TlsFailure) untrusted.add(text);
       // Concurrent requests that fail on the same node move on by one node in total.
       if (this.#current === index) this.rotate();
@@ -312,6 +324,7 @@ export class Transport {
   /** The kernel buffers an upload, so only other requests can tell a dead link from a slow one. */
   #noteSilent(address: Address): void {
     for (const [shorten, target] of this.#uploads) if (target === address) shorten();
+    for (const agent of Object.values(this.#uploadAgents)) agent.closeIdle();
   }
 
   /** Opens a direct connection in the background. Until it is there, requests use `node:http`. */
@@ -339,11 +352,12 @@ export class Transport {
         return resolve(direct.post(path, token, body, timeoutMs));
       }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
+      const agents = uploadMs > 0 ? this.#uploadAgents : this.#agents;
       // This precedes the timer for a new connection, whose failure would clear it.
       const probe = isProbe ? setTimeout(() => this.#noteSilent(address), SILENT_MS) : undefined;
       const request = newRequest({
         host, port, method, path: `${prefix ?? ''}/api/v1/${path}`,
-        agent: prefix === undefined ? this.#nodeAgent : this.#urlAgent,
+        agent: prefix === undefined ? agents.node : agents.url,
         defaultPort: prefix === undefined ? 80 : 443,
         headers: body ? { 'content-type': 'application/json', 'content-length': body.length } : {},
       });
