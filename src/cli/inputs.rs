@@ -99,7 +99,9 @@ impl Reading<'_> {
             if input.is_array && has_only_arrays {
                 self.print(input.id, None, out)?;
             } else if input.is_array && !is_json {
-                let (id, program) = (input.id, session.program());
+                // A job token's address is valid only for this attempt.
+                let program = if self.is_for_own_job { "raftq".into() } else { session.program() };
+                let id = input.id;
                 narrate(&format!(
                     "raftq: input {id} is an array, and the results of its elements are not \
                      printed. To print them: {program} inputs {id}"

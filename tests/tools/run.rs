@@ -97,13 +97,13 @@ const AS_SERVICE_USER: &str = r#"
 
 fn job_with_another_users_home_finds_its_own_token() {
     let cluster = Cluster::start("nested token", 1, &[]);
-    let (dir, job) = (cluster.dir().display(), format!("RAFTQ_JOB_ID={}", "1".repeat(32)));
+    let job = format!("RAFTQ_JOB_ID={}", "1".repeat(32));
     let cases = [
-        (format!("{job} HOME={dir}/closed"), "found"),
-        (format!("{job} HOME={dir}/open"), "found"),
+        (format!("{job} HOME=closed"), "found"),
+        (format!("{job} HOME=open"), "found"),
         (format!("{job} HOME=/another/host XDG_CONFIG_HOME=/another/host/.config"), "found"),
-        (format!("{job} HOME={dir}/svc/empty"), "none"),
-        (format!("HOME={dir}/closed"), "none"),
+        (format!("{job} HOME=svc/empty"), "none"),
+        ("HOME=closed".to_owned(), "none"),
     ];
     let output = Command::new("unshare")
         .args(["--mount", "sh", "-ec", AS_SERVICE_USER, "sh"])

@@ -3,7 +3,7 @@
 use crate::cli::arrays::counts;
 use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
-use crate::jobs::dependencies::workflow::{CONSEQUENCES_MAX, Workflow};
+use crate::jobs::dependencies::workflow::{RELATED_MAX, Workflow};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::count;
 use crate::types::JobId;
@@ -47,32 +47,37 @@ pub(in crate::cli) fn suggest_for_elements(
 /// Suggests a command that retries an array, and the jobs that failed because of it.
 pub(super) fn suggest_retry(array: &JobView, session: &Session) {
     let (id, program) = (array.id, session.program());
-    let Some(workflow) = with_consequences(id, session) else {
+    let Some(workflow) = with_related(id, session) else {
         let flag = if array.status == Status::Cancelled { " --cancelled" } else { "" };
         return narrate(&format!("  To retry them: {program} dead retry{flag} {id}"));
     };
     narrate(&format!("  To retry them: {program} {}", retry_command(&workflow, &[id])));
-    narrate(&format!("  That includes {}.", describe_consequences(&workflow)));
+    let has_cancelled = array.members.is_some_and(|members| members.cancelled > 0);
+    let cancelled = if has_cancelled { "the cancelled elements, and " } else { "" };
+    narrate(&format!("  That includes {cancelled}{}.", describe_related(&workflow)));
 }
 
 /// Names what a retry of an array has left failed.
 pub(in crate::cli) fn report_unretried(array: JobId, session: &Session) {
-    if let Some(workflow) = with_consequences(array, session) {
-        let (program, jobs) = (session.program(), describe_consequences(&workflow));
+    if let Some(workflow) = with_related(array, session) {
+        let (program, jobs) = (session.program(), describe_related(&workflow));
         narrate(&format!("raftq: array {array}: the retry leaves out {jobs}"));
         narrate(&format!("  To add that: {program} {}", retry_command(&workflow, &[])));
     }
 }
 
-/// Returns an array's workflow, if it is readable and other jobs failed because of the array.
-fn with_consequences(array: JobId, session: &Session) -> Option<Workflow> {
-    session.client().workflow(array).ok().filter(|workflow| !workflow.consequences.is_empty())
+/// Returns an array's workflow, if it is readable and its retry needs other jobs.
+fn with_related(array: JobId, session: &Session) -> Option<Workflow> {
+    session.client().workflow(array).ok().filter(|workflow| !workflow.related.is_empty())
 }
 
-fn describe_consequences(workflow: &Workflow) -> String {
-    let jobs = workflow.consequences.len();
-    let more = if jobs == CONSEQUENCES_MAX { " (`dead list` may show more)" } else { "" };
-    format!("{} that did not run because of the array{more}", count(jobs as u64, "job", "jobs"))
+fn describe_related(workflow: &Workflow) -> String {
+    let jobs = workflow.related.len();
+    let more = if jobs == RELATED_MAX { " (`dead list` may show more)" } else { "" };
+    format!(
+        "{} that the array waits for, or that failed because of it{more}",
+        count(jobs as u64, "job", "jobs")
+    )
 }
 
 /// A workflow's retry would also restart jobs that only share a prerequisite with the array.
@@ -80,7 +85,6 @@ fn retry_command(workflow: &Workflow, with: &[JobId]) -> String {
     if !workflow.has_unrelated && !workflow.too_large {
         return format!("workflow retry {}", workflow.id);
     }
-    let ids: Vec<String> =
-        with.iter().chain(&workflow.consequences).map(JobId::to_string).collect();
+    let ids: Vec<String> = with.iter().chain(&workflow.related).map(JobId::to_string).collect();
     format!("dead retry --cancelled {}", ids.join(" "))
 }

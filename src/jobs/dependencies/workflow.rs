@@ -22,9 +22,9 @@ pub(crate) fn purged_input(input: &str, job: JobId) -> String {
 #[cfg(feature = "server")]
 pub(crate) const STAGES_MAX: usize = 500;
 
-/// Maximum number of an array's consequences in a response.
+/// Maximum number of an array's related jobs in a response.
 #[cfg(feature = "server")]
-pub(crate) const CONSEQUENCES_MAX: usize = 64;
+pub(crate) const RELATED_MAX: usize = 64;
 
 /// All jobs that prerequisites and batches connect to one job, in either direction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,12 +58,11 @@ pub struct Workflow {
     /// again. They are in the order of submission.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
     pub stale_inputs: Vec<JobId>,
-    /// If `id` is an array, the first 64 jobs that did not run because of it.
-    /// Another array stands for its elements.
+    /// If `id` is an array, the first 64 jobs that belong in its retry: those that it waits for,
+    /// and those that failed because of it. Another array stands for its elements.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
-    pub(crate) consequences: Vec<JobId>,
-    /// Set if there are consequences, and `retryable` also has jobs that are neither consequences
-    /// nor part of the array.
+    pub(crate) related: Vec<JobId>,
+    /// Set if `related` is not empty, and `retryable` has further jobs outside the array.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_unrelated: bool,
 }

@@ -8,7 +8,6 @@ use futures::{FutureExt, StreamExt};
 
 use crate::jobs::access::Pass;
 use crate::net::inbox::ReplyTo;
-use crate::net::job_output;
 use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::shared::Ctx;
 use crate::net::stalls::Epoch;
@@ -60,12 +59,9 @@ impl Forwarder {
             let (queue, requests) = channel::unbounded::<(Request, ReplyTo, Epoch)>();
             let (ctx, pass) = (Arc::clone(ctx), Arc::clone(pass));
             tasks::spawn(requests.for_each_concurrent(None, move |(request, to, epoch)| {
-                let forwarded = match (epoch.check(), request) {
-                    (Ok(()), Request::ReadOutputAtLeader(asked)) => {
-                        job_output::forward_read(Arc::clone(&ctx), Arc::clone(&pass), asked).boxed()
-                    }
-                    (Ok(()), request) => to_leader(&ctx, &pass, request),
-                    (Err(refusal), _) => ready(Reply::Refused(refusal)).boxed(),
+                let forwarded = match epoch.check() {
+                    Ok(()) => to_leader(&ctx, &pass, request),
+                    Err(refusal) => ready(Reply::Refused(refusal)).boxed(),
                 };
                 forwarded.map(|reply| to.answer(reply.into()))
             }));

@@ -524,10 +524,14 @@ impl Session {
         };
         let reply = self.track(&request, frame, arrived)?;
         let reply = reply.with_credential(credential).with_proposal(proposal);
-        if is_relayed {
-            self.forwarder.send(&self.ctx, &self.pass, request, reply, epoch);
-        } else {
+        if !is_relayed {
             self.dispatch(request, reply, arrived);
+        } else if let Request::ReadOutputAtLeader(asked) = request {
+            let reading =
+                job_output::forward_read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
+            tasks::spawn(async move { reply.answer(reading.await.into()) });
+        } else {
+            self.forwarder.send(&self.ctx, &self.pass, request, reply, epoch);
         }
         Ok(())
     }

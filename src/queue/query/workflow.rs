@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections;
 use crate::jobs::dependencies::workflow::{
-    CONSEQUENCES_MAX, STAGES_MAX, StatusCounts, WORKFLOW_JOBS_MAX, Workflow, WorkflowFailure,
+    RELATED_MAX, STAGES_MAX, StatusCounts, WORKFLOW_JOBS_MAX, Workflow, WorkflowFailure,
     WorkflowStage,
 };
 use crate::jobs::job::Status;
@@ -129,19 +129,35 @@ impl Machine {
         first_failure(&found).filter(|it| it.status == Status::Cancelled || !it.ended_waiting())
     }
 
-    /// Returns the other jobs that ended without running because of `causes`, directly or not. An
-    /// array is left out: it follows its elements, and its own retry would repeat all of them.
+    /// Returns the inputs of `job` that did not complete, and theirs if those have not run either.
+    fn causes_of<'a>(&'a self, job: &'a Job) -> Vec<&'a Job> {
+        let (mut open, mut seen, mut found) = (vec![job], BTreeSet::new(), Vec::new());
+        while let Some(reader) = open.pop() {
+            for input in self.inputs_of(reader).filter(|it| is_retryable(it)) {
+                if seen.insert(input.sequence) {
+                    found.push(input);
+                    open.extend(
+                        (input.ended_waiting() && !input.was_cancelled_by_user()).then_some(input),
+                    );
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the other jobs that did not complete because of `causes`, directly or not. An array
+    /// is left out: it follows its elements, and its own retry would repeat all of them.
     pub(crate) fn failed_because_of<'a>(&'a self, causes: &[&'a Job]) -> Vec<&'a Job> {
         let mut seen: BTreeSet<u64> = causes.iter().map(|job| job.sequence).collect();
         let (mut open, mut found) = (causes.to_vec(), Vec::<&'a Job>::new());
         while let Some(job) = open.pop() {
             for reader in self.readers_of(job) {
-                let is_cancelled_by_user =
-                    reader.status == Status::Cancelled && !reader.is_array() && {
-                        let error = reader.ending.as_ref().and_then(|it| it.error.as_deref());
-                        Cause::of(error.unwrap_or_default(), None) != Cause::Prerequisite
-                    };
-                let is_consequence = reader.ended_waiting() && !is_cancelled_by_user;
+                // A callback runs despite a failed array, but cannot read all of its results.
+                let lacks_results = job.is_array()
+                    && job.status != Status::Completed
+                    && reader.status == Status::Failed;
+                let is_consequence =
+                    lacks_results || reader.ended_waiting() && !reader.was_cancelled_by_user();
                 if is_consequence && seen.insert(reader.sequence) {
                     open.push(reader);
                     found.extend((!reader.is_array()).then_some(reader));
@@ -222,6 +238,13 @@ impl Job {
         cut(name.filter(|name| !name.is_empty()).unwrap_or(self.queue.as_str()), NAME_BYTES_MAX)
     }
 
+    fn was_cancelled_by_user(&self) -> bool {
+        let error = self.ending.as_ref().and_then(|it| it.error.as_deref()).unwrap_or_default();
+        self.status == Status::Cancelled
+            && !self.is_array()
+            && Cause::of(error, None) != Cause::Prerequisite
+    }
+
     /// Returns whether the job ended while it was waiting for its inputs, and so never ran. That
     /// includes an array with an element that did not complete.
     pub(crate) fn ended_waiting(&self) -> bool {
@@ -255,24 +278,26 @@ pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
 }
 
 impl WorkflowGraph<'_> {
-    /// Returns [`Workflow::consequences`] and [`Workflow::has_unrelated`].
-    fn consequences(&self, machine: &Machine) -> (Vec<JobId>, bool) {
+    /// Returns [`Workflow::related`] and [`Workflow::has_unrelated`].
+    fn related(&self, machine: &Machine) -> (Vec<JobId>, bool) {
         if !self.origin.is_array() {
             return (Vec::new(), false);
         }
         // A retry of an array's id also covers its elements.
         let id_for_retry = |job: &Job| machine.array_of(job).map_or(job.id, |array| array.id);
         let mut related = BTreeSet::from([self.origin.id]);
-        let ids = machine.failed_because_of(&[self.origin]).into_iter().map(id_for_retry);
+        let (before, after) =
+            (machine.causes_of(self.origin), machine.failed_because_of(&[self.origin]));
+        let ids = before.into_iter().chain(after).map(id_for_retry);
         let mut ids: Vec<JobId> = ids.filter(|id| related.insert(*id)).collect();
-        ids.truncate(CONSEQUENCES_MAX);
+        ids.truncate(RELATED_MAX);
         let is_unrelated = |job: &&Job| is_retryable(job) && !related.contains(&id_for_retry(job));
         let has_unrelated = !ids.is_empty() && self.jobs.iter().any(is_unrelated);
         (ids, has_unrelated)
     }
 
     pub(crate) fn summary(&self, machine: &Machine) -> Workflow {
-        let (consequences, has_unrelated) = self.consequences(machine);
+        let (related, has_unrelated) = self.related(machine);
         let ids = |is_wanted: fn(&Job) -> bool| {
             self.jobs.iter().filter(|job| is_wanted(job)).map(|job| job.id).collect()
         };
@@ -300,7 +325,7 @@ impl WorkflowGraph<'_> {
             unfinished: ids(|job| !job.status.is_final()),
             too_large: self.is_too_large,
             stale_inputs: self.stale.iter().map(|job| job.id).collect(),
-            consequences,
+            related,
             has_unrelated,
         }
     }

@@ -148,6 +148,26 @@ fn suggested_retry_completes_the_dependents() {
 }
 
 #[test]
+fn suggested_retry_includes_a_failed_callback_and_a_failed_prerequisite() {
+    let cluster = Cluster::start("array related", 1, &[]);
+    let fixed = cluster.dir().join("fixed");
+    let first = submit(&cluster, &["--array", "1-2"], &format!("[ -e '{}' ]", fixed.display()));
+    let callback = cluster.ok(&["batch", "open", "--", "raftq", "inputs"]).trim().to_owned();
+    let options = ["--array", "1-2", "--after", &first, "--in-batch", &callback];
+    let second = submit(&cluster, &options, "echo {index}");
+    let unrelated = submit(&cluster, &["--after", &first], "true");
+    cluster.ok(&["batch", "close", &callback]);
+    assert_eq!(cluster.raftq(&["wait", &callback, &unrelated]).status.code(), Some(8));
+    let summary = answer(&cluster, &format!("wait {second}"));
+    let suggestion = summary.lines().find_map(|it| it.strip_prefix("  To retry them: raftq "));
+    fs::write(&fixed, "").unwrap();
+    cluster.ok(&suggestion.unwrap().split(' ').collect::<Vec<_>>());
+    cluster.ok(&["wait", &callback]);
+    assert_eq!(cluster.ok(&["result", &callback]), "1\n2\n");
+    assert_eq!(cluster.ok(&["status", &unrelated]), "failed\n");
+}
+
+#[test]
 fn suggested_retry_leaves_unrelated_jobs_alone() {
     let cluster = Cluster::start("array unrelated", 1, &[]);
     let fixed = cluster.dir().join("fixed");

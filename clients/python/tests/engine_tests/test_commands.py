@@ -137,7 +137,7 @@ class Recipes(unittest.TestCase):
     def test_make_runs_every_recipe_as_a_job(self):
         rules = "all: a b\n\t@cat a b\na b:\n\t@echo $@ $$RAFTQ_QUEUE >$@\nbad:\n\texit 3\n"
         (self.lab.work / "Makefile").write_text(rules)
-        (line,) = re.findall("(?m)^make .*", self.GUIDE)
+        (line,) = re.findall("(?m)^make -j.*", self.GUIDE)
         self.assertEqual(self.shell(line), "a default\nb default\n")
         self.assertIn("Error 3", self.shell(f"! {line} bad 2>&1"))
 
@@ -145,7 +145,7 @@ class Recipes(unittest.TestCase):
         recipe = """$(SHELL) ./script 'a  "b' \\\n\t$$RAFTQ_QUEUE && [[ -n $$BASH ]]"""
         (self.lab.work / "Makefile").write_text(f"SHELL = /bin/bash\nall:\n\t@{recipe}\n")
         (self.lab.work / "script").write_text('echo "$1" "$2"')
-        (line,) = re.findall("(?m)^make .*", self.GUIDE)
+        (line,) = re.findall(r"(?m)^make \.SHELLFLAGS.*", self.GUIDE)
         self.assertEqual(self.shell(line), 'a  "b default\n')
         self.assertEqual(len(self.lab.client.list()), 1)
 
