@@ -19,6 +19,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/support"))
 import cluster
 
 SHIM = Path(__file__).resolve().parents[2] / "tests/shims/cheap_host.c"
+NAME_SERVER = SHIM.with_name("name_server.py")
 MIB = 1 << 20
 
 # raftq did not do what the trial requires.
@@ -191,7 +192,7 @@ class Cluster(cluster.Cluster):
     def start_name_server(self, names: Mapping[str, Sequence[int]]) -> None:
         """Resolves each name to these hosts. The server is host 254."""
         table = {name: [f"10.68.0.{it}" for it in hosts] for name, hosts in names.items()}
-        server = [sys.executable, Path(__file__).resolve().with_name("name_server.py")]
+        server = [sys.executable, NAME_SERVER]
         command = [*self._enter(0), *server, "10.68.0.254", json.dumps(table)]
         self.spawn("names", command, {}).wait_for_log("listening")
 
