@@ -110,12 +110,31 @@ impl Node {
         pongs: bool,
         script: impl FnMut(&Line, u32, Request) + Send + 'static,
     ) -> Seen {
+        self.serve_first(usize::MAX, pongs, script)
+    }
+
+    /// Greets one connection and then sends nothing on any connection, as a frozen node does.
+    pub fn freeze_after_greeting(self) -> Seen {
+        self.serve_first(1, false, |_, _, _| {})
+    }
+
+    fn serve_first(
+        self,
+        greetings_max: usize,
+        pongs: bool,
+        script: impl FnMut(&Line, u32, Request) + Send + 'static,
+    ) -> Seen {
         let seen = Seen::default();
         let script: Arc<Mutex<Script>> = Arc::new(Mutex::new(Box::new(script)));
         let told = seen.clone();
         thread::spawn(move || {
+            let mut ignored = Vec::new();
             for stream in self.listener.incoming() {
                 let number = told.connections.fetch_add(1, Ordering::SeqCst);
+                if number >= greetings_max {
+                    ignored.push(stream);
+                    continue;
+                }
                 let (told, script) = (told.clone(), Arc::clone(&script));
                 let greeting = match &self.reject {
                     Some(reject) => reject.to_frame(0),

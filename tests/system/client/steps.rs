@@ -404,7 +404,7 @@ async fn no_job_starts_after_a_shutdown_during_a_handler_that_blocks() {
     let shutdown = tokio::spawn(stopped).map(drop);
     assert_eq!(worker.run(shutdown).await.unwrap().finished, 1);
     let (jobs, _) = client.list(raftq::Filter::default()).await.unwrap();
-    assert_eq!(jobs.iter().filter(|job| job.status == Status::Pending).count(), 7);
+    assert_eq!(jobs.iter().filter(|job| job.status == Status::Pending).count(), 7, "{jobs:?}");
 }
 
 #[tokio::test]

@@ -259,7 +259,7 @@ fn heartbeat_finds_the_successor_of_a_silent_leader_before_it_times_out() {
         old.welcome.leader = Some(hint(&old.addr, 1));
         new.welcome.leader = Some(hint(&new.addr, 2));
         let client = Client::builder().seeds([&old.addr]).build().unwrap();
-        old.serve_pings(false, |_, _, _| {});
+        old.freeze_after_greeting();
         new.serve(|line, corr, _| acknowledge(line, corr));
         heartbeat(&client, 990)
     });
