@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
-use futures::future::{AbortHandle, BoxFuture, Fuse, abortable};
+use futures::future::{AbortHandle, BoxFuture, Fuse, FusedFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
@@ -413,6 +413,11 @@ impl WorkerLoop {
         let (mut timer, mut timer_at) = (Fuse::terminated(), Moment::NEVER);
         let mut outages = OutageWarnings::default();
         loop {
+            // Stop before returning unstarted jobs, or the leader assigns them here again.
+            if self.is_stopping.load(Ordering::Acquire) && !shutdown.is_terminated() {
+                shutdown.as_mut().await;
+                protocol.stop(clock::now().after(self.grace));
+            }
             self.lease.set(protocol.lease_end());
             let now = clock::now();
             for (fence, weak) in self.abandoned.extract_if(.., |_, it| it.is_gone(now)) {
