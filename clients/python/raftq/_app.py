@@ -76,6 +76,18 @@ class App(Registry):
     submit further jobs. A task process is replaced after `max_jobs_per_process` jobs, or once it
     uses more than `max_process_memory` bytes. With `qualified_names`, a task's default name starts
     with its module, as in `shop.tasks.charge`.
+
+    Without `name`, an application is identified by the project in the `pyproject.toml` next to its
+    package or `src`, or else by its directory. In the shared queue `tasks`, a worker leaves a job
+    to the application that submitted it only if all of these hold:
+
+    - The submitter implements the task: its body is more than `...`, `pass`, a docstring or a
+      `raise`.
+    - The applications differ, and so do the files that define the task.
+    - A worker of the submitter is running, which its tag `app=...` shows. Listing the workers needs
+      a `token` that can read.
+
+    A job that is left is offered again, up to 1,000 times. With `at_most_once`, it fails.
     """
 
     _memory: MemoryQueue | None
@@ -117,7 +129,25 @@ class App(Registry):
     @overload
     def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
     def task(self, function: Any = None, /, **options: Any) -> Any:
-        """Makes a function a task. Use it as `@app.task` or as `@app.task(retries=3)`."""
+        """Makes a function a task. Use it as `@app.task` or as `@app.task(retries=3)`.
+
+        Arguments and results are JSON. Type hints restore dataclasses, Pydantic models and types,
+        `TypedDict`, `NamedTuple`, enums, unions, lists, tuples, sets, dicts, dates and times,
+        `UUID`, `Decimal`, `Path`, `bytes` and the classes of `register_type`. For a `deque`,
+        `Counter` or `defaultdict`, pass a list or a dict. A value must be plain JSON if it has no
+        hint, or one that is imported only under `TYPE_CHECKING`. On Python 3.9, write
+        `Optional[int]`, not `int | None`. A task's `submit` describes how arguments are checked.
+
+        A result that does not match its hint fails the job without a retry. One that matches but
+        would change is stored with a warning. A reader ignores unknown fields in a result.
+
+        A worker returns a job with an unknown parameter, field or enum member, so that a newer
+        worker can run it. A model ignores an unknown field that the submitter left unset. In a job
+        from another language, it ignores any, with a warning, unless it has `extra="forbid"`.
+
+        If a task raises an `ExceptionGroup`, a final error outranks an ordinary one, which outranks
+        the longest delay. A parallel step's final error counts even if the task failed first.
+        """
         converted = convert_options(options, TaskOptions.__annotations__)
         if function is None:
             return lambda function: self._add_task(function, dict(converted))
@@ -132,7 +162,10 @@ class App(Registry):
         missed: Literal["skip", "once", "all"] = "skip",
         **options: Unpack[TaskOptions],
     ) -> _Decorator:
-        """Makes a function without required arguments a task that runs on a schedule."""
+        """Makes a function without required arguments a task that runs on a schedule.
+
+        Write the schedule as cron fields or with `@`, as in `@every 1h`, not as `5pm`.
+        """
         _check_schedule(schedule, missed)
         converted = convert_options(options, TaskOptions.__annotations__)
 
@@ -178,7 +211,13 @@ class App(Registry):
         return hook
 
     def around_run(self, hook: RunHook) -> RunHook:
-        """Registers a generator function, or a context manager, that wraps every attempt."""
+        """Registers a generator function, or a context manager, that wraps every attempt.
+
+        The hook sees the task's exception, or `TimeoutError`. Context variables that it sets reach
+        the task, which otherwise starts with none, unless it has `process=True`. The hook runs in
+        the task's process, and dies with it. For an async task, it runs in the job's thread, not in
+        the event loop.
+        """
         self._run_hooks.add(hook)
         return hook
 
@@ -192,7 +231,11 @@ class App(Registry):
 
     def around_process(self, hook: ProcessHook) -> ProcessHook:
         """Registers a generator function, or a context manager, that wraps the life of the worker
-        and of each task process. It receives the application."""
+        and of each task process. It receives the application.
+
+        Keep its state in globals, because only a `process=True` task sees the context variables
+        that it sets. Each attempt gets a copy of those variables, but shares the objects in them.
+        """
         self._process_hooks.add(hook)
         return hook
 
@@ -209,6 +252,12 @@ class App(Registry):
         """Runs jobs until SIGTERM or SIGINT, as `python -m raftq worker` does.
 
         `resources`, such as `{"gpu": ["0", "1"], "mem": "64GiB"}`, is what jobs can `need`.
+
+        Failures go to the logger `raftq`. To silence it, set its level, because a worker overrides
+        `disable_existing_loggers`. After `sentry_sdk.init`, each final failure, including a timeout
+        or a crashed task process, is a Sentry event with the tags `raftq_task` and `raftq_job`, and
+        the user and tags that the task has set. The event is a `TaskError` with the traceback as
+        text if the message may show a credential, or if the task's process has not called `init`.
         """
         self._load()
         seconds = milliseconds("grace", grace) / 1000
@@ -217,7 +266,11 @@ class App(Registry):
         ).run()
 
     def apply(self, *, dry_run: bool = False, prune: bool = False) -> list[str]:
-        """Installs the queue rules and crons, and returns a description of each change."""
+        """Installs the queue rules and crons, and returns a description of each change.
+
+        It adds, replaces and removes the application's own crons. `prune` also removes undeclared
+        rules of the tasks' queues, and other applications' crons that only a directory identifies.
+        """
         return list(apply(self, dry_run, prune))
 
     @contextlib.contextmanager
@@ -225,6 +278,9 @@ class App(Registry):
         """Replaces the cluster with a queue in memory, for all threads.
 
         A job receives the first devices of `resources`, and otherwise the amounts that it needs.
+
+        As in a worker, a task starts with empty context variables. A process task runs in this
+        process, with a copy of the variables from the start of the `with` block.
         """
         previous, self._memory = self._memory, MemoryQueue(self, _checked_resources(resources))
         memory = self._memory

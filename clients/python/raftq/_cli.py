@@ -54,7 +54,12 @@ def _parser() -> argparse.ArgumentParser:
 
     help_text = "start a node, apply the rules, and run a worker that restarts after changes"
     add = commands.add_parser(
-        "dev", parents=[common], help=help_text, epilog="The flags of worker also work."
+        "dev",
+        parents=[common],
+        help=help_text,
+        epilog="The flags of worker also work. Runs apply --prune, and restarts the worker, even "
+        "a crashed one, when a .py file below the current directory changes. The server is "
+        "RAFTQ_BINARY, that of the package raftq-server, or raftq on PATH.",
     ).add_argument
     add("--port", type=int, default=7101, metavar="N", help="0 picks a free one (default: 7101)")
     add("--data", metavar="DIR", help="keep the jobs here (default: delete them at exit)")

@@ -44,17 +44,34 @@ class SharedOptions(TypedDict, total=False):
     backoff_max: Duration
     timeout: Duration | None
     kill_after: Duration | None
+    """The time to stop after a timeout, cancellation or shutdown; default 5 s. For at most this
+    long, plus 3 s after a cancellation, the job keeps its unique key and its place in the limits. A
+    process is then killed, or at once if a lease of 3 s expires."""
     lease: Duration | Literal["auto"] | None
+    """How long an attempt may run without contact with the cluster. The task is cancelled about
+    `kill_after` before the lease expires, but at most half a lease early."""
     at_most_once: bool
+    """The job fails instead of running again, also after `RetryAfter` or on a worker that does not
+    know the task or an argument. Excludes `retries`."""
     slots: int
     need: Mapping[str, int | str] | None
+    """The resources to wait for. A submit's value replaces the task's. A `process=True` task gets
+    `RAFTQ_SLOTS`, `RAFTQ_RESOURCE_NAME` and, if the worker declares `gpu` devices,
+    `CUDA_VISIBLE_DEVICES`. They are set before your modules are imported, but not yet in the
+    top-level code of a script that calls `app.work()`. A process is reused only for the same
+    values, and exits before a process with other values gets one of its devices."""
     ttl: Duration | None
     tags: Sequence[str]
     group: Label | Callable[..., Label | None] | None
     unique: Label | Callable[..., Label | None] | None
+    """While a job of the task holds this key, a submit returns that job. Hash a key that has more
+    than 191 bytes."""
     unique_for: Duration | None
     unique_until: Literal["started", "finished"]
     meta: Mapping[str, str]
+    """`task` and `task_input` are reserved, and the package adds `task_origin`, `task_unset` and
+    `task_positional` where there is room. If the metadata is too large, the submit drops `baggage`
+    and `tracestate` with a warning."""
 
 
 class JobOptions(SharedOptions, total=False):
@@ -70,18 +87,36 @@ class TaskOptions(SharedOptions, total=False):
     """The options of `App.task` and `App.cron`."""
 
     name: str
+    """Identifies the task in jobs; default: the function's name. Queued jobs carry it, so keep it
+    when you rename or move the function, or turn on `qualified_names`. A qualified name above 64
+    characters is shortened with a hash."""
     final_on: type[BaseException] | tuple[type[BaseException], ...]
+    """Exceptions that fail the job without a retry."""
     retry_on: type[BaseException] | tuple[type[BaseException], ...]
+    """The only exceptions that are retried. Timeouts and crashes still are."""
     process: bool
+    """Runs the task in a reused child process, which ignores SIGTERM. After a cancellation or
+    timeout, its process group is killed when the task returns, or after `kill_after`.
+
+    The timeout starts after the process has imported the application, but the import may add only
+    `kill_after` plus 3 s. If the import or an `around_process` hook fails, the job shows that error
+    and is offered again, up to 1,000 times without using a retry."""
     ignore_result: bool
+    """Stores None instead of the result."""
     hints: bool
+    """False ignores the type hints, and accepts any plain JSON."""
     injected: Sequence[str]
+    """Parameters that a decorator supplies, and that a submit omits."""
     positional: bool
+    """A decorator sees positional arguments as they were submitted, instead of as keywords."""
     limit: int
+    """Maximum number of concurrent jobs of the whole queue. Needs `queue`, and `App.apply`."""
     rate: str
+    """Maximum starts of the whole queue, such as `100/1m`. Needs `queue`, and `App.apply`."""
     limit_per_group: int
     rate_per_group: str
     ordered: bool
+    """With `limit_per_group`: a job that waits for a retry keeps its turn in its group."""
 
 
 def _invalid(option: str, value: object, expected: str) -> ValueError:

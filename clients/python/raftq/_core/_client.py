@@ -167,6 +167,9 @@ class Client:
     Threads can share a client, and a forked child can use its parent's. Each process opens at most `max_connections`
     to each node; further requests wait in order of arrival. Long polls (`wait`, `output`) leave a quarter of the
     connections to short requests.
+
+    A request that gets no connection within `timeout` fails with RESOURCE_EXHAUSTED. If an exception such as
+    KeyboardInterrupt interrupts a request, the client remains usable, and the request may still take effect.
     """
 
     _own_token = ""

@@ -475,6 +475,13 @@ class Worker:
     worker that is stopped or killed loses its jobs. Where no such process can be (a program with its Python built in),
     a thread sends them, and the log says what that costs. A handler that waits for whatever child ends (`os.wait`) has it
     among them, so name the one that is meant.
+
+    After a loss of contact, the worker needs the interpreter lock to register again, so a handler must release it
+    within its job's lease. A handler that never does also blocks `stuck_timeout`. If `run` is not in the main thread,
+    the program must handle HandlersStuck and exit. A cancelled handler's `Report` keeps its log, but not its result.
+
+    A handler can use `multiprocessing` or `os.fork`. A forked child gets the signal handlers from before `run`, so
+    SIGTERM ends it, and its copy of the job sees no cancellation. Children outlive a worker that gets SIGKILL.
     """
 
     def __init__(self, addrs: Union[str, Sequence[str]], slots: int = 4, tags: Sequence[str] = (),

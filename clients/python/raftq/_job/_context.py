@@ -118,6 +118,13 @@ class Context:
         A step runs at least once, and an exception is not saved. Raises Final for a repeated name
         or a value that cannot be saved, and AttemptEnded, which a task should not catch. Waits
         while the cluster is unavailable.
+
+        Without a return hint, as for a `lambda`, the result must be plain JSON. Steps work in
+        threads, coroutines and `process=True` tasks, but not in a process that the task has forked.
+        A task that you call as a function shares its caller's step names.
+
+        A step that outlasts its failed task by less than `kill_after` is saved if it returns, so a
+        step that stops early must raise an exception. The job does not time out during this wait.
         """
         result: T = self._ledger.step(name, function, args, kwargs)
         return result
@@ -125,7 +132,15 @@ class Context:
     async def astep(
         self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Like `step`, for an async function. It does not block the event loop."""
+        """Like `step`, for an async function. It does not block the event loop.
+
+        For a blocking function, write `await job.astep(name, asyncio.to_thread, function, ...)`.
+        Saved steps return to coroutines in the order of their saves.
+
+        A cancellation, as by `asyncio.wait_for` or a `TaskGroup`, interrupts the step, which is
+        then not saved. A thread that it was waiting for keeps running. If the cancellation
+        interrupts only the save, the next call with that name returns the value.
+        """
         ledger = self._ledger
         result: T = await ledger.scope.abort_once(ledger.astep(name, function, args, kwargs))
         return result

@@ -284,7 +284,10 @@ class Cursor(Generic[T]):
         return self._value
 
     def save(self, value: T) -> None:
-        """Replaces the value, and returns once a majority of the nodes has it on disk."""
+        """Replaces the value, and returns once a majority of the nodes has it on disk.
+
+        A stopping worker does not wait for a loop, so check `cancelled()` after each save.
+        """
         data, scope = self._codec.encode(value), self._ledger.scope
         run = scope.start_save()
         try:

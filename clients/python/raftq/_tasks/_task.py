@@ -90,7 +90,25 @@ class BaseTask(Generic[P, R]):
         return str(self._options["queue"])
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
-        """Submits a job, and returns once a quorum has stored it."""
+        """Submits a job, and returns once a quorum has stored it.
+
+        Within a group or unique key, concurrent submits through one `App` keep the order of their
+        calls, unless an outcome is unknown.
+
+        Raises TypeError unless each argument decodes to an equal value. That rejects a `SecretStr`,
+        an excluded field, a subclass that adds fields, a `date` in a field of type `Any`, and a
+        validator that changes its own output. Equal values can still differ:
+
+        - A `datetime` keeps its instant and UTC offset, but not its `ZoneInfo`.
+        - The hint decides the class of a collection or model. Without one, a tuple becomes a list.
+        - A model's private attributes are not sent, nor is a dataclass's field with `init=False`
+          and `compare=False`. An `InitVar` gets its default, with a warning if that changes an
+          attribute.
+        - `__post_init__` and validators run again, here and in the worker. If they have side
+          effects, use `register_type`.
+        - If the list of a model's unset fields does not fit into the job's metadata, all fields
+          arrive as set, with a warning.
+        """
         return self._step(args, kwargs, None).submit()
 
     async def asubmit(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:

@@ -29,7 +29,12 @@ _NO_HOOKS = contextlib.nullcontext()
 
 
 class Step(Generic[R]):
-    """A call of a task that has not been submitted, together with the steps before it."""
+    """A call of a task that has not been submitted, together with the steps before it.
+
+    Unlike a step of `Context.step`, it becomes a whole job. One that appears twice in a workflow
+    runs twice, unless it has a `job_id`. Where a fan-in cannot take such a shared job directly, a
+    job of the built-in task `raftq.relay` passes its result on.
+    """
 
     def __init__(
         self, task: BaseTask[..., R], job: Map, source: Step[Any] | Parallel[Any] | None
@@ -53,11 +58,18 @@ class Step(Generic[R]):
         self, task: Callable[Concatenate[R, P], S], /, *args: P.args, **kwargs: P.kwargs
     ) -> Step[S]: ...
     def then(self, task: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
-        """Adds a task whose first argument is this step's result, or a prepared step as it is."""
+        """Adds a task whose first argument is this step's result, or a prepared step as it is.
+
+        A Node.js or Rust task takes no further arguments, and fails without a retry if it gets any.
+        """
         return _follow(self, task, args, kwargs)
 
     def on_failure(self, handler: Step[Any], /) -> Step[R]:
-        """Adds a step that runs only if this step, or one before it, fails or is cancelled."""
+        """Adds a step that runs only if this step, or one before it, fails or is cancelled.
+
+        Its task finds the error in `raftq.current().failure`. If nothing fails, its job completes
+        with `null`, without calling the task. `cancel_workflow` cancels that job too.
+        """
         _check_single(handler, "on_failure")
         if handler._task.app is not self._task.app:
             raise ValueError(f"task {handler._task.name} belongs to another App")
@@ -98,7 +110,11 @@ class Parallel(Generic[R]):
         self, task: Callable[Concatenate[list[R], P], S], /, *args: P.args, **kwargs: P.kwargs
     ) -> Step[S]: ...
     def then(self, task: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
-        """Adds a task whose first argument is the list of the results, or a prepared step."""
+        """Adds a task whose first argument is the list of the results, or a prepared step.
+
+        After more than 64 steps, the task can have a `job_id` only if they all have one. Its
+        default id then derives from theirs, so that the submit can be repeated.
+        """
         return _follow(self, task, args, kwargs)
 
     def submit(self) -> JobList[R]:

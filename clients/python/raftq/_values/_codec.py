@@ -60,6 +60,8 @@ def register_type(cls: type[T], encode: Callable[[T], Any], decode: Callable[[An
     """Lets tasks take and return a class. `encode` returns plain JSON, and `decode` reverses it.
 
     Call this at import time. A submit also calls `decode`, to check that the value survives.
+
+    A parameter of an unregistered class is rejected only when a submit passes a value for it.
     """
     if not isinstance(cls, type) or not callable(encode) or not callable(decode):
         raise TypeError("register_type needs a class and two functions")

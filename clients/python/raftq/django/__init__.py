@@ -134,7 +134,11 @@ app = _DjangoApp(**getattr(settings, "RAFTQ", {}))
 
 def submit_on_commit(step: Step[Any] | Parallel[Any], using: str | None = None) -> None:
     """Submits `task.prepare(...)` or a workflow when the current transaction commits, or at once
-    outside a transaction. After a rollback, nothing is submitted."""
+    outside a transaction. After a rollback, nothing is submitted.
+
+    A failed submit is logged, and the transaction's other submits are still tried, for 1 s each
+    during an outage. The end of the transaction then raises the first error.
+    """
     if not isinstance(step, (Step, Parallel)):
         raise TypeError(f"invalid step {step!r}: expected task.prepare(...)")
     on_commit(step.submit, [step] if isinstance(step, Step) else step._steps, using)

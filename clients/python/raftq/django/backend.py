@@ -38,7 +38,23 @@ _WORKER_OPTIONS = {"process": "_in_process", "retry_on": "_retry_on", "final_on"
 
 
 class RaftqBackend(_BaseBackend):  # type: ignore[misc]
-    """`OPTIONS` has options for every job, such as `retries`, and `on_commit`."""
+    """`OPTIONS` has options for every job, such as `retries`, and `on_commit`.
+
+    It also accepts `process`, `retry_on` and `final_on`. Priorities from -100 to 100 become 0 to 9,
+    and 0 becomes 5. Values pass through JSON, so the key `7` arrives as `"7"`.
+
+    With `"QUEUES": []`, workers serve `default`, the queues of other backends, and those of the
+    tasks that they import at the start. Name any other with `--queue`. `enqueue` warns once if
+    workers may not serve a task's queue, or may not import the task, as in `__main__`.
+
+    A result cannot be refreshed before its transaction commits. Its `errors` and `started_at` cover
+    the current attempt and the eight before it, and only the latest error has a traceback.
+    `attempts` counts neither a deploy nor a worker that could not start the task. In the worker, an
+    entry of `worker_ids` can be empty.
+
+    `task_started` is sent for every attempt, and `task_finished` for the last. A timeout, a
+    cancellation or a lost worker sends no `task_finished`, and its error is a `raftq.JobFailed`.
+    """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
 
