@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import textwrap
 from pathlib import Path
 
 from records import PASSED, Records
@@ -11,6 +12,7 @@ from table import Part
 
 RESULTS = "tests/results.json"
 PAGE = "tests/README.md"
+COLUMNS_MAX = 100
 TABLE = re.compile(r"(?<=<!-- results -->\n).*?(?=<!-- end of results -->)", re.DOTALL)
 
 Results = dict[str, dict[str, str]]
@@ -52,14 +54,18 @@ def publish(root: Path, parts: list[Part], records: Records) -> list[str]:
 
 
 def render(page: str, parts: list[Part], results: Results) -> str:
-    """Returns the page with a table that shows the results."""
-    rows = ["| test | part | version | totals |", "|---|---|---|---|"]
+    """Returns the page with a table of the last passes. Their totals are only in `RESULTS`."""
+    rows = ["| test | part | last passed on |", "|---|---|---|"]
+    missing = []
     for part in (part for part in parts if part.publish):
-        source, totals = "", "no recorded run"
         if result := results.get(part.name):
             source = f"{result['version']}, {result['commit']}"
-            totals = result["totals"].replace("|", "\\|")
-        rows.append(f"| {part.publish} | `{part.name}` | {source} | {totals} |")
+            rows.append(f"| {part.publish} | `{part.name}` | {source} |")
+        else:
+            missing.append(f"`{part.name}`")
+    if missing:
+        sentence = f"No pass is recorded for {', '.join(missing)}."
+        rows += ["", textwrap.fill(sentence, COLUMNS_MAX, break_on_hyphens=False)]
     page, count = TABLE.subn(lambda _: "\n" + "\n".join(rows) + "\n\n", page)
     assert count == 1, f"{PAGE} has one table of results"
     return page

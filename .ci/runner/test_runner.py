@@ -171,7 +171,8 @@ class Runner(unittest.TestCase):
         self.run_ci("long a")
         self.assertEqual(self.run_ci("long --publish")[1], "published: a")
         page = (self.root / results.PAGE).read_text()
-        self.assertRegex(page, r"\| `a` \| 9\.9\.9, \w{8,} \| 7 jobs \|\n.*`b` .* no recorded run")
+        self.assertRegex(page, r"\| `a` \| 9\.9\.9, \w{8,} \|\n\nNo pass is recorded for `b`")
+        self.assertEqual(results.read(self.root)["a"]["totals"], "7 jobs")
         # Publishing has changed the source.
         self.assertEqual(self.run_ci("long")[2], ["b", "a"])
         self.assertEqual(self.run_ci("long --publish")[1], "published: nothing new")
