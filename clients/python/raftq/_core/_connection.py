@@ -22,6 +22,7 @@ from ._dial import _Dialer, _Wait, _host_and_port
 
 # --- one connection (§5 to §9) --------------------------------------------------------------------------------------
 _PING_CORR = 0xFFFF_FFFF  # no request has it
+_SEND_BYTES_MAX = 64 << 10  # with TLS, `send` returns only once it has written everything, which would hide progress
 
 
 class Connection:
@@ -173,7 +174,7 @@ class Connection:
         while rest:
             began = time.monotonic()
             self._set_timeout(deadline)
-            count = self.socket.send(rest)
+            count = self.socket.send(rest[:_SEND_BYTES_MAX])
             self._note_progress(count, began)
             rest = rest[count:]
 
