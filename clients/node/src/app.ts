@@ -33,7 +33,12 @@ const REQUEST_MS_DEFAULT = 15_000;
 
 const toStderr = (message: string) => console.error(`raftq: ${message}`);
 
-/** A set of tasks. Create one for the whole program; it connects at first use. */
+/**
+ * A set of tasks. Create one for the whole program; it connects at first use.
+ *
+ * Its requests bypass mocks such as nock and msw. It never sends a token to another host without
+ * TLS, reads a token file again after a rejection, and ignores `RAFTQ_LOCAL_AUTH`.
+ */
 export class App {
   readonly #options: Checked<typeof options.APP>;
   readonly #registry: Registry;
@@ -177,12 +182,22 @@ export class App {
     this.#registry.submitHooks.push(callable(hook, 'app.aroundSubmit: `hook`'));
   }
 
-  /** Adds a hook around every attempt. */
+  /**
+   * Adds a hook around every attempt.
+   *
+   * `next()` rejects with the handler's error, or with the reason of an abort. The hook can throw
+   * another error instead, such as `Final`, but cannot turn a failure into a success.
+   */
   aroundRun(hook: RunHook): void {
     this.#registry.runHooks.push(callable(hook, 'app.aroundRun: `hook`'));
   }
 
-  /** Adds a hook for every failed attempt in this process, and for the package's warnings. */
+  /**
+   * Adds a hook for every failed attempt in this process, and for the package's warnings.
+   *
+   * It receives what the handler threw, or an `Aborted` after a timeout. A problem of the worker
+   * itself has no `attempt`.
+   */
   onError(hook: ErrorHook): void {
     this.#registry.monitor.hooks.push(callable(hook, 'app.onError: `hook`'));
   }
@@ -195,6 +210,9 @@ export class App {
   /**
    * Calls `listener` for each job of the app's tasks that fails permanently from now on, on any
    * worker and for any reason. Resolves to a function that stops this. Needs a reader's token.
+   *
+   * Every listening process gets every failure, but only while it runs. To find earlier ones, use
+   * `queue.jobs({ status: 'failed' })`.
    */
   async onFailure(listener: (job: JobInfo) => unknown): Promise<() => Promise<void>> {
     callable(listener, 'app.onFailure: `listener`');
@@ -224,6 +242,16 @@ export class App {
   /**
    * Runs jobs, and resolves after a graceful shutdown.
    *
+   * Every attempt starts in the `AsyncLocalStorage` context of this call. A bundler must use the
+   * `module` export condition, as esbuild does, or leave `raftq` external.
+   *
+   * An uncaught error fails the attempt whose handler started the failing code, or is logged if
+   * that attempt has ended. After a job's unhandled rejection, the worker continues. After any
+   * other uncaught error, the jobs have `grace` to finish, and the process exits with code 1. The
+   * unfinished jobs are requeued, but count as lost unless a running job was responsible. With the
+   * application's own `uncaughtException` listener, the worker only adds the stack trace to the
+   * job's log. An `unhandledRejection` listener receives rejections instead of the worker.
+   *
    * @throws {RaftqError} if the cluster rejects the worker, or if stuck handlers fill its slots.
    */
   async work(workOptions?: WorkOptions): Promise<void> {
@@ -234,7 +262,12 @@ export class App {
     await work(this.#registry, connection, given);
   }
 
-  /** Installs the declared queue rules and crons. Needs an admin's token. */
+  /**
+   * Installs the declared queue rules and crons. Needs an admin's token.
+   *
+   * It leaves undeclared rules and the crons of `task.schedule()` alone. If the app has a `name`,
+   * it removes the app's crons that are no longer declared.
+   */
   async apply(applyOptions?: { dryRun?: boolean | undefined }): Promise<Applied[]> {
     const { dryRun = false } = checked('app.apply', applyOptions, { dryRun: boolean });
     this.#checkNotTesting('app.apply');
@@ -244,6 +277,9 @@ export class App {
   /**
    * Sends all jobs to a new in-memory queue, until that queue is closed or replaced. A job receives
    * the first devices of `resources`, and otherwise the amounts that it needs.
+   *
+   * Every attempt starts in the `AsyncLocalStorage` context of this call. To test a cron, call
+   * `submit()` on the result of `app.cron()`. To test the cleanup of a deploy, use a `timeout`.
    */
   testing(testOptions?: { resources?: Resources | undefined }): TestQueue {
     const { resources = {} } = checked('app.testing', testOptions, options.TESTING);

@@ -55,7 +55,16 @@ export interface JobContext {
   readonly signal: AbortSignal;
   /** Like `signal.throwIfAborted()`, but also works while the handler blocks the event loop. */
   readonly throwIfAborted: () => void;
-  /** Adds a line to the job's log, like `console.log`. An error appears as its stack trace. */
+  /**
+   * Adds a line to the job's log, like `console.log`. An error appears as its stack trace.
+   *
+   * Because they may hold secrets, `headers` are hidden, an HTTP message shows only its class and
+   * status, and an error only the properties `code`, `errno`, `syscall`, `status`, `statusCode`,
+   * `exitCode` and `signal`.
+   *
+   * The log keeps its first and last lines, up to 64 KiB or the part of 1 MiB that the result
+   * leaves free. `info()` has it once the attempt has ended.
+   */
   readonly log: (...values: unknown[]) => void;
   /** Reports progress, clamped to 0 to 100. Frequent reports are coalesced. */
   readonly progress: (percent: number, note?: string) => void;
@@ -75,6 +84,13 @@ export interface RunningJob extends JobContext {
    *
    * A step runs **at least once**: if the worker dies before the save, the step runs again. If the
    * handler ends first, the attempt waits up to `killAfter` for the step.
+   *
+   * During that wait, only nested steps can start. The handler's outcome stands, except that a
+   * step's `Final` replaces its error. A step that is no longer awaited still runs, and keeps its
+   * name. Once `signal` has aborted, steps throw its reason, and are not saved.
+   *
+   * Saved steps return in the order of their saves. A `Date` becomes a string, and no value becomes
+   * `null`. `tsc` cannot check a type parameter, so a generic wrapper calls `step<unknown>()`.
    *
    * @throws {Final} if the name was already used in this attempt, or if the value cannot be stored.
    */

@@ -30,11 +30,16 @@ Options of worker and dev:
   --name NAME    a name that no other running worker has
   --grace TIME   how long jobs may continue after SIGTERM (default 10s; dev: 2s)
   --probe [HOST:]PORT
-                 respond to HTTP requests with 200 while the worker is ready, and otherwise 503
+                 respond to HTTP requests with 200 while the worker is ready, and otherwise 503;
+                 without HOST, listen on all interfaces
 
 Options of dev:
   --port N       the node's port on 127.0.0.1 (default 7101)
   --data DIR     keep the jobs in this directory
+
+dev restarts the worker, even a crashed one, when a source file changes below the directory of
+MODULE or the current one. Its server is RAFTQ_BINARY, the package raftq-server, or raftq on PATH.
+For TypeScript without a build step, set NODE_OPTIONS='--import tsx'.
 `;
 
 const FLAGS = {

@@ -22,7 +22,12 @@ function pipe<R>(
 
 // The method is not called `then`, because `await` would mistake a flow for a promise.
 
-/** Jobs that are not submitted yet, and that end in one result of type `R`. */
+/**
+ * Jobs that are not submitted yet, and that end in one result of type `R`.
+ *
+ * A flow that feeds several branches of one submit runs once. A job with an `id` can also be shared
+ * between submits, which joins their workflows.
+ */
 export class Flow<out R> {
   /** @internal */
   readonly step: Step;
@@ -34,7 +39,11 @@ export class Flow<out R> {
     this.step = step;
   }
 
-  /** Adds a job whose argument is this flow's result. It fails if an earlier job fails. */
+  /**
+   * Adds a job whose argument is this flow's result. It fails if an earlier job fails.
+   *
+   * The job cannot be `unique`, and needs `group` if the task computes that from its argument.
+   */
   pipe<N>(task: Task<R, N> | Task<void, N>, options?: SubmitOptions): Flow<Stored<N>> {
     return pipe(this.#submitter, this.step, task, options);
   }
@@ -56,7 +65,12 @@ export class Parallel<R extends readonly unknown[]> {
     this.#steps = steps;
   }
 
-  /** Adds a job whose argument is the array of all results, in order. It fails if any job fails. */
+  /**
+   * Adds a job whose argument is the array of all results, in order. It fails if any job fails.
+   *
+   * If a fan-in names a job twice, or has more than 64 jobs and shares one, the built-in task
+   * `raftq.relay` may pass that result on. It needs a Node.js worker on the queue of `task`.
+   */
   pipe<N>(task: Task<R, N> | Task<void, N>, options?: SubmitOptions): Flow<Stored<N>> {
     return pipe(this.#submitter, this.#steps, task, options);
   }

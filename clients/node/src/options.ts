@@ -64,13 +64,24 @@ export type JobOptions = Optional<{
   /**
    * How long an attempt may run without contact with the cluster: 3 s to 24 h, or `'auto'`, which
    * grows with the attempt's running time. Default: the cluster's setting.
+   *
+   * Without contact, `job.signal` aborts about `killAfter` before the lease ends, but at most half
+   * a lease early. With a lease of 3 s, it aborts after 2.5 s.
    */
   lease: Duration;
-  /** The job fails instead of starting a second time, even if its worker is lost. */
+  /**
+   * The job fails instead of starting a second time, even if its worker is lost.
+   *
+   * Excludes `retries`. `RetryAfter` and an abort by a stopping worker also fail the job.
+   */
   atMostOnce: boolean;
   /** How many of its worker's slots the job takes. Default 1. */
   slots: number;
-  /** The job waits for these resources of a worker, such as `{ gpu: 1, mem: '24GiB' }`. */
+  /**
+   * The job waits for these resources of a worker, such as `{ gpu: 1, mem: '24GiB' }`.
+   *
+   * A submit's value replaces the task's. A submit warns if no live worker is large enough.
+   */
   need: Readonly<Record<string, Amount>>;
   /** The job fails unless it starts within this time. */
   ttl: Duration;
@@ -80,7 +91,11 @@ export type JobOptions = Optional<{
   uniqueFor: Duration;
   /** With `'started'`, a key can have one running and one waiting job. */
   uniqueUntil: 'started' | 'finished';
-  /** Strings that travel with the job, such as `traceparent`. */
+  /**
+   * Strings that travel with the job, such as `traceparent`.
+   *
+   * Above 2 KiB in total, `baggage` and `tracestate` are dropped with a warning.
+   */
   meta: Readonly<Record<string, string>>;
 }>;
 
@@ -117,6 +132,9 @@ export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   /**
    * Checks the argument at the submit and in the worker. If the worker's schema rejects the
    * argument or would drop a part of it, the job waits for a worker of another release.
+   *
+   * It must be a synchronous Standard Schema, as from Zod, Valibot or ArkType. It may add defaults,
+   * but must not change a value. It also checks a result that arrives through `pipe()`.
    */
   schema: Schema<A>;
   /** Raise this when older workers must not run new jobs. Default 1. */
@@ -148,7 +166,11 @@ export type SubmitOptions = JobOptions & Optional<{
   at: Date;
   group: Label;
   unique: Label;
-  /** Cancels the waiting job that holds the unique key, and takes over the key. */
+  /**
+   * Cancels the waiting job that holds the unique key, and takes over the key.
+   *
+   * To debounce, also set `uniqueUntil: 'started'`, or the submit throws while that job runs.
+   */
   replace: boolean;
 }>;
 
@@ -169,13 +191,24 @@ export type WorkOptions = Optional<{
   name: string;
   /** The worker's token, if the app's own token is for submitting from handlers. */
   token: string;
-  /** How long running jobs may continue after a request to stop. Default 10 s. */
+  /**
+   * How long running jobs may continue after a request to stop. Default 10 s.
+   *
+   * A second signal, at least 1 s after the first, aborts them without waiting for their steps.
+   */
   grace: Duration;
   /** Stops the worker gracefully. */
   signal: AbortSignal;
   /** Stops the worker on SIGTERM and SIGINT. Default true. */
   handleSignals: boolean;
-  /** How long stuck handlers may block the worker before it exits. Default 60 s; `null`: never. */
+  /**
+   * How long stuck handlers may block the worker before it exits. Default 60 s; `null`: never.
+   *
+   * A handler is stuck if it still runs `killAfter` after an abort. Its slot is reused, but the
+   * worker takes no jobs while it has as many stuck handlers as slots, and never starts a job
+   * beside its stuck handler. If either lasts this long, `work()` rejects. If a stuck handler
+   * blocks the event loop for this long, the worker kills its own process with SIGKILL.
+   */
   stuckTimeout: Duration | null;
   /** Called at the start and after each change, for example for a readiness probe. */
   onState: (state: WorkerState) => unknown;

@@ -38,6 +38,14 @@ export class Task<in A, out R> {
   /**
    * Submits a job, and resolves once a majority of the nodes has stored it.
    *
+   * The argument arrives unchanged, with these exceptions: an undefined property is omitted, `-0`
+   * becomes `0`, `undefined` itself becomes `null`, and a plain object or array with a
+   * non-enumerable `toJSON()` becomes that method's result.
+   *
+   * Concurrent calls share requests. Within a group or unique key, they are stored in order, except
+   * for a submit whose outcome is `unknown` or that a submit hook makes. For 100,000 jobs on a busy
+   * host, use `map()` or raise `requestTimeout`.
+   *
    * @throws {TypeError} if an option is wrong, or if JSON cannot represent the argument.
    * @throws {RaftqError} if the cluster rejects the job or cannot be reached.
    */
