@@ -1,4 +1,4 @@
-// Runs the examples of docs/nodejs*.md on three nodes, with TLS and tokens that are not admins.
+// Runs the examples of docs/nodejs.md on three nodes, with TLS and tokens that are not admins.
 
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
@@ -22,9 +22,8 @@ const newToken = (name: string, role: string) =>
   cluster.cli('token', 'add', name, '--role', role, '--queue', 'carrier', '--queue', 'tasks');
 
 test('the manual shows the examples as they are', () => {
-  const pages = { first: 'nodejs', shop: 'nodejs-workflows', web: 'nodejs-workflows' };
-  for (const [name, page] of Object.entries(pages)) {
-    const manual = readFileSync(path(`../../../../docs/${page}.md`), 'utf8');
+  const manual = readFileSync(path('../../../../docs/nodejs.md'), 'utf8');
+  for (const name of ['first', 'shop', 'web']) {
     const source = readFileSync(path(`../../example/${name}.mts`), 'utf8');
     assert.ok(manual.includes(`\`\`\`ts\n${source}\`\`\``), `${name}.mts differs`);
   }

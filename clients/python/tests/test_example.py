@@ -1,4 +1,4 @@
-"""Runs the example application and the other programs of docs/python*.md."""
+"""Runs the example application and the other programs of docs/python.md."""
 
 import json
 import os
@@ -15,8 +15,7 @@ from urllib.request import Request, urlopen
 from support import DEADLINE_S, TESTS, Cluster, free_ports, require, until
 
 EXAMPLE = TESTS.parent / "example"
-PAGES = ("python.md", "python-workflows.md", "python-testing.md")
-MANUAL = "".join((TESTS.parents[2] / "docs" / page).read_text() for page in PAGES)
+MANUAL = (TESTS.parents[2] / "docs/python.md").read_text()
 PROGRAMS = re.findall(r"```python\n(.*?)```", MANUAL, re.DOTALL)
 
 
