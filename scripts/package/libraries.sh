@@ -2,38 +2,50 @@
 # Builds the packages for Python and Node.js, and prints their paths. Each language gets the task
 # library, raftq, and the server for this platform, raftq-server.
 #
-#   libraries.sh [--program FILE] [--out DIR]
+#   libraries.sh [--program FILE [--target TRIPLE]] [--out DIR]
 #
 # Without --program it builds the server, with the profile dist. The packages go to
 # target/package/libraries. Needs cargo, binutils, python3-venv and npm, and fetches maturin.
+# With --target, FILE is a binary from release.sh, and the packages are for its platform.
 set -euo pipefail
 umask 022
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 repo=${here%/scripts/package}
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
 
-usage() { sed -n '2,8s/^# \?//p' "$here/libraries.sh"; }
+usage() { sed -n '2,9s/^# \?//p' "$here/libraries.sh"; }
 die() {
     echo "libraries.sh: $*" >&2
     exit 2
 }
 
 program='' out=$target/package/libraries
+triple='' tool_prefix='' node_arch='' emulator=() platform=()
 while [ $# -gt 0 ]; do
     case $1:${2:+value} in
     --program:value) program=$(realpath -m "$2") ;;
+    --target:value) triple=$2 ;;
     --out:value) out=$(realpath -m "$2") ;;
     -h:* | --help:*) usage && exit 0 ;;
     *) usage >&2 && exit 2 ;;
     esac
     shift 2
 done
-for tool in cargo strip python3 npm; do
+if [ -n "$triple" ]; then
+    [ -n "$program" ] || die "--target needs --program: release.sh builds one"
+    # shellcheck source=scripts/package/toolchain.sh
+    source "$here/toolchain.sh"
+    use_toolchain "$triple" "$target"
+    require_portable "$program"
+    platform=(--target "$triple" --compatibility "manylinux_${GLIBC/./_}")
+fi
+for tool in cargo "${tool_prefix}strip" python3 npm; do
     command -v "$tool" >/dev/null || die "$tool is missing: install it"
 done
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$repo/Cargo.toml")
 if [ -n "$program" ]; then
-    if [[ $("$program" --version) != "raftq $version "* ]] || ! "$program" dev --help &>/dev/null; then
+    raftq() { "${emulator[@]}" "$program" "$@"; }
+    if [[ $(raftq --version) != "raftq $version "* ]] || ! raftq dev --help &>/dev/null; then
         die "$program is not a raftq $version with the subcommand dev: omit --program"
     fi
 fi
@@ -52,11 +64,11 @@ server_wheel() (
     pip install "$(grep -o 'maturin==[0-9.]*' pyproject.toml)"
     export CARGO_TARGET_DIR=$target
     if [ -n "$program" ]; then
-        strip -o raftq "$program"
+        "${tool_prefix}strip" -o raftq "$program"
         export CARGO=$here/server/prebuilt-cargo RAFTQ_PROGRAM=$PWD/raftq
         export CARGO_TARGET_DIR=$PWD/target
     fi
-    "$tools/bin/maturin" build --out "$work/out"
+    "$tools/bin/maturin" build "${platform[@]}" --out "$work/out"
 )
 
 # The binary comes from the wheel, so that both packages have the same server.
@@ -67,7 +79,7 @@ server_tarball() (
     cp "$here/server/package.json" "$repo"/LICENSE-* .
     libc=glibc
     if grep -q musllinux "$work"/unpacked/*.dist-info/WHEEL; then libc=musl; fi
-    npm pkg set "version=$version" "cpu[0]=$(node -p process.arch)" "libc[0]=$libc"
+    npm pkg set "version=$version" "cpu[0]=${node_arch:-$(node -p process.arch)}" "libc[0]=$libc"
     npm pack --silent --pack-destination "$work/out"
 )
 
