@@ -1,6 +1,7 @@
 """Builds the packages of libraries.sh, and follows docs/install.md without a Rust toolchain.
 
-Usage: RAFTQ=PROGRAM python3 first_task.py. It is too slow for check.sh.
+Usage: RAFTQ=PROGRAM python3 first_task.py. It is too slow for check.sh. With RELEASE_DIR, it uses
+the packages in that directory instead.
 """
 
 import os
@@ -21,7 +22,10 @@ class FirstTask(Case):
     @classmethod
     def setUpClass(cls) -> None:
         super().setUpClass()
-        run(PACKAGE / "libraries.sh", "--program", RAFTQ, "--out", cls.dir / "packages")
+        if release := os.environ.get("RELEASE_DIR"):
+            shutil.copytree(release, cls.dir / "packages")
+        else:
+            run(PACKAGE / "libraries.sh", "--program", RAFTQ, "--out", cls.dir / "packages")
 
     def follow(self, heading: str, file: str, tools: list[str]) -> None:
         """Saves the section's program, and runs its three commands with only `tools` on PATH."""
