@@ -1,4 +1,4 @@
-//! The programs that `docs/rust*.md` show, against a real cluster.
+//! The programs that `docs/rust.md` and `docs/libraries.md` show, against a real cluster.
 
 #[cfg(test)]
 mod first_task {
@@ -126,8 +126,7 @@ fn the_manual_shows_the_code_of_the_examples() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let files = ["first_task", "shop/main", "shop/tasks", "shop/web"];
     let sources = words(&files.map(|file| read(format!("tests/examples/{file}.rs"))).concat());
-    let pages =
-        ["rust", "rust-workflows", "rust-workers"].map(|page| read(format!("docs/{page}.md")));
+    let pages = ["rust", "libraries"].map(|page| read(format!("docs/{page}.md")));
     let text = pages.concat();
     let blocks = text.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let blocks: Vec<&str> = blocks.collect();
