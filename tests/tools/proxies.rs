@@ -42,18 +42,19 @@ fn docs() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/docs"))
 }
 
-/// Returns a page's nginx configuration, and the node flags in the first code span after it.
-fn recipe(page: &str) -> (String, String) {
-    let text = read(docs().join(page));
-    let (config, rest) = text.split_once("```nginx\n").unwrap().1.split_once("```").unwrap();
+/// Returns a section's nginx configuration, and the node flags in the first code span after it.
+fn recipe(heading: &str) -> (String, String) {
+    let text = read(docs().join("proxies.md"));
+    let (_, section) = text.split_once(&format!("\n## {heading}\n")).unwrap();
+    let (config, rest) = section.split_once("```nginx\n").unwrap().1.split_once("```").unwrap();
     (config.into(), rest.split('`').nth(1).unwrap().into())
 }
 
 fn every_recipe_has_a_test() {
     let pages = fs::read_dir(docs()).unwrap().map(|entry| entry.unwrap().path());
     for page in pages.filter(|path| path.extension().is_some_and(|it| it == "md")) {
-        let is_tested = page.ends_with("nginx.md") || page.ends_with("proxies.md");
-        assert_eq!(read(&page).matches("```nginx").count(), usize::from(is_tested), "{page:?}");
+        let tested = if page.ends_with("proxies.md") { 2 } else { 0 };
+        assert_eq!(read(&page).matches("```nginx").count(), tested, "{page:?}");
     }
 }
 
@@ -140,7 +141,7 @@ impl Client<'_> {
 }
 
 fn nginx_on_another_host() {
-    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("nginx.md"));
+    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("nginx on another host"));
     hosts.run("queue-a", &format!("raftq cert init --all --peers {PEERS} tls"));
     let [first, _second, _third] = [1, 2, 3].map(|id| {
         let flags = flags.replace("DIR", &format!("../queue-a/tls/node-{id}"));
@@ -173,7 +174,7 @@ fn nginx_on_another_host() {
 }
 
 fn nginx_on_the_nodes_host() {
-    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("proxies.md"));
+    let (hosts, (config, flags)) = (Hosts::in_namespaces(), recipe("nginx on a node's host"));
     let flags = format!("--listen 127.0.0.1:7101 --peers 1=127.0.0.1:7101 {flags}");
     let _node = start_node(&hosts, 1, &flags);
     let _nginx = start_nginx(&hosts, "queue-a", &format!("server {{ listen 8080; {config} }}"));
