@@ -49,32 +49,68 @@ fn blocks(page: &str) -> Vec<Block<'_>> {
     blocks
 }
 
-/// The parts of `docs/SUMMARY.md` whose pages are read from start to end.
-const GUIDE_PARTS: [&str; 4] = ["Start", "Guides", "Libraries", "Operating"];
+/// The limit for all of `docs/`, as `wc -w` counts, without code blocks and generated pages.
+const WORDS_MAX: usize = 42_000;
 
-/// The limit includes tables and headings, but not code blocks.
-const GUIDE_WORDS_MAX: usize = 950;
+const GENERATED_PAGES: [&str; 2] = ["cli.md", "metrics.md"];
 
 #[test]
-fn guides_are_short() {
+fn manual_is_short() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
-    let mut faults = Vec::new();
-    for name in GUIDE_PARTS {
-        let (_, rest) = summary.split_once(&format!("\n# {name}\n")).expect(name);
-        let part = rest.split("\n# ").next().unwrap();
-        let files: Vec<_> = part.split("](").skip(1).filter_map(|it| it.split_once(')')).collect();
-        assert!(files.len() >= 5, "{name} has only {} pages", files.len());
-        for (file, _) in files {
-            let page = fs::read_to_string(docs.join(file)).expect(file);
-            let prose = blocks(&page).into_iter().filter(|block| block.language.is_none());
-            let prose: String = prose.map(|block| block.text).collect();
-            let words = prose.split_whitespace().filter(|it| it.contains(char::is_alphanumeric));
-            let count = words.count();
-            faults.extend((count > GUIDE_WORDS_MAX).then(|| format!("{file}: {count} words")));
+    let is_generated = |page: &Path| GENERATED_PAGES.iter().any(|name| page.ends_with(name));
+    let mut words = 0;
+    for page in pages().iter().filter(|page| page.starts_with(&docs) && !is_generated(page)) {
+        let text = fs::read_to_string(page).unwrap();
+        let prose = blocks(&text).into_iter().filter(|block| block.language.is_none());
+        words += prose.map(|block| block.text.split_whitespace().count()).sum::<usize>();
+    }
+    assert!(words > WORDS_MAX / 2, "only {words} words were counted");
+    assert!(words <= WORDS_MAX, "docs/ has {words} words: move exact rules to --help or the code");
+}
+
+/// Folders of dependencies and build output. Hidden folders are skipped too.
+const BUILD_FOLDERS: [&str; 5] = ["__pycache__", "build", "dist", "node_modules", "target"];
+
+fn source_files(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        let (name, kind) = (entry.file_name().into_string().unwrap(), entry.file_type().unwrap());
+        let is_skipped = name.starts_with('.') || BUILD_FOLDERS.contains(&name.as_str());
+        if kind.is_dir() {
+            if !is_skipped {
+                files.extend(source_files(&entry.path()));
+            }
+        } else if !kind.is_symlink() {
+            files.push(entry.path());
         }
     }
-    assert_none(faults, "split the page, or move its limits and defaults to docs/limits.md");
+    files
+}
+
+/// Returns the paths of the form `docs/NAME.EXTENSION` in a text.
+fn docs_paths(text: &str) -> impl Iterator<Item = &str> {
+    let ends_path = |c: char| !c.is_ascii_alphanumeric() && !"/-_.".contains(c);
+    text.match_indices("docs/")
+        .filter_map(move |(at, _)| text[at..].split(ends_path).next())
+        .map(|path| path.trim_end_matches('.'))
+        .filter(|path| path.contains('.'))
+}
+
+#[test]
+fn pages_named_in_code_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (mut count, mut faults) = (0, Vec::new());
+    for file in ["src", "clients", "scripts"].iter().flat_map(|it| source_files(&root.join(it))) {
+        let bytes = fs::read(&file).unwrap();
+        for path in docs_paths(&String::from_utf8_lossy(&bytes)) {
+            count += 1;
+            if !root.join(path).exists() {
+                faults.push(format!("{}: {path}", file.display()));
+            }
+        }
+    }
+    assert!(count > 20, "only {count} paths were found");
+    assert_none(faults, "code names only pages that exist");
 }
 
 #[test]
