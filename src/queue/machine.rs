@@ -21,6 +21,7 @@ use crate::queue::apply::results::ReaderState;
 use crate::queue::apply::stopping_attempts::Stopping;
 use crate::queue::calendar::Calendar;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
+use crate::queue::ended_work::EndedWork;
 use crate::queue::index::bulk_operations::Operations;
 use crate::queue::index::crons::Crons;
 use crate::queue::index::dependencies::Dependencies;
@@ -97,6 +98,8 @@ pub struct Machine {
     pub(in crate::queue) changes: Vec<Change>,
     /// See [`Machine::postponed_jobs`].
     pub(in crate::queue) postponed: Memo<BTreeSet<JobId>>,
+    /// See [`Machine::drain_ended_work`].
+    pub(in crate::queue) ended_work: Memo<Vec<EndedWork>>,
     /// The jobs of crons that the current entry finished. Empty between entries.
     pub(in crate::queue) ended_cron_jobs: Vec<EndedCronJob>,
     /// The caller of the current entry. `None` between entries.
@@ -205,6 +208,7 @@ impl Machine {
             digests: OrdMap::new(),
             changes: Vec::new(),
             postponed: Memo::default(),
+            ended_work: Memo::default(),
             ended_cron_jobs: Vec::new(),
             by: None,
         }
@@ -219,6 +223,7 @@ impl Machine {
         self.advance(index);
         self.now = self.now.max(command.now);
         self.postponed.0.clear();
+        self.ended_work.0.clear();
         let mut events = Vec::new();
         // A date must not come due under the offset that this entry corrects.
         if !matches!(command.command, Command::ChangeClock(_)) {
@@ -722,7 +727,10 @@ impl Machine {
         if waited != job.waits() {
             self.dependencies.change(job, waited, job.waits());
         }
-        self.changes.extend(before.change(job));
+        if let Some(change) = before.change(job) {
+            self.ended_work.0.extend(EndedWork::of(&change, job, &self.calendar, self.now));
+            self.changes.push(change);
+        }
         let (now, sequence) = (ReaderState::of(job), job.sequence);
         if was != now {
             self.relations.update_dependent(job);

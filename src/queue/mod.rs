@@ -11,6 +11,7 @@ mod codec_fast_path;
 pub mod constraints;
 pub mod cron_slots;
 pub mod digest;
+pub(crate) mod ended_work;
 pub mod index;
 pub mod job;
 pub mod job_extra;

@@ -560,6 +560,7 @@ impl<W> Replica<W> {
                 let wall = self.machine.wall();
                 self.rates.follow_step(wall);
                 self.rates.note_applied(&self.machine, &applied.changes);
+                self.rates.note_ended(&mut self.machine, entry.term, self.now);
                 self.rates.note_stale(stale_reports(&applied.outcome));
                 self.reads.history.push(entry.index, wall, applied.changes);
                 for event in applied.events {

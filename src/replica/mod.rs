@@ -28,6 +28,7 @@ mod responses;
 mod status;
 mod submits;
 pub(crate) mod task_rates;
+pub(crate) mod task_totals;
 pub mod view;
 pub mod waiters;
 

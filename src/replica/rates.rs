@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::jobs::change::{Change, What};
 use crate::queue::machine::Machine;
 use crate::replica::task_rates::TaskRates;
-use crate::types::{JobId, Millis, QueueName};
+use crate::replica::task_totals::TaskTotals;
+use crate::types::{JobId, Millis, QueueName, Term, Ticks};
 
 /// Maximum number of queues with their own series. Each series takes about 36 KB. At the limit, a
 /// new queue replaces a queue that has been idle for five minutes.
@@ -184,6 +185,7 @@ pub struct Rates {
     all: Arc<Series>,
     queues: BTreeMap<QueueName, Arc<Series>>,
     tasks: TaskRates,
+    totals: TaskTotals,
     stale_reports: u64,
 }
 
@@ -193,10 +195,28 @@ impl Rates {
         self.note_queues(now, changes, &BTreeSet::new());
     }
 
-    /// Counts the changes of the entry that `machine` has just applied, also by task.
+    /// Counts the changes of the entry that `machine` has just applied, and its submits by task.
     pub(super) fn note_applied(&mut self, machine: &Machine, changes: &[Change]) {
         self.note_queues(machine.wall(), changes, machine.postponed_jobs());
-        self.tasks.note(machine, machine.wall(), changes);
+        self.tasks.note_submits(machine, machine.wall(), changes);
+    }
+
+    /// Counts by task the jobs and attempts that the last entry ended. `term` is that entry's.
+    pub(super) fn note_ended(&mut self, machine: &mut Machine, term: Term, now: Ticks) {
+        let wall = machine.wall();
+        for work in machine.drain_ended_work() {
+            self.tasks.note_ended(&work, wall);
+            self.totals.note(&work, term, now);
+        }
+    }
+
+    /// Records that this process leads in `term`.
+    pub(super) fn begin_own_term(&mut self, term: Term) {
+        self.totals.begin_own_term(term);
+    }
+
+    pub(crate) fn totals(&self) -> &TaskTotals {
+        &self.totals
     }
 
     pub(crate) fn tasks(&self) -> &TaskRates {
@@ -228,7 +248,7 @@ impl Rates {
     /// Drops the series if their newest step is well after `now`, because time was set back.
     pub(super) fn follow_step(&mut self, now: Millis) {
         if self.all.last.since(now) > STEP_BACK_MS_MAX {
-            *self = Self { stale_reports: self.stale_reports, ..Self::default() };
+            (self.all, self.queues, self.tasks) = Default::default();
         }
     }
 

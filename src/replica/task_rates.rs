@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::collections;
 use crate::jobs::change::{Change, What};
-use crate::queue::job::Job;
+use crate::queue::ended_work::EndedWork;
 use crate::queue::machine::Machine;
 use crate::types::{Millis, QueueName};
 
@@ -84,17 +84,11 @@ pub(crate) struct TaskSeries {
 }
 
 impl TaskSeries {
-    fn add(&mut self, now: Millis, what: What, job: &Job) {
+    fn add(&mut self, now: Millis, queue: &QueueName, events: TaskEvents) {
         self.last = now;
-        if self.queues.len() < TASK_QUEUES_MAX && !self.queues.contains(&job.queue) {
-            self.queues.push(job.queue.clone());
+        if self.queues.len() < TASK_QUEUES_MAX && !self.queues.contains(queue) {
+            self.queues.push(queue.clone());
         }
-        let events = TaskEvents {
-            submitted: u64::from(what == What::Submitted),
-            completed: u64::from(what == What::Completed),
-            failed: u64::from(what == What::Failed),
-            failed_waiting: u64::from(what == What::Failed && job.ended_waiting()),
-        };
         for (period, buckets) in Period::ALL.into_iter().zip(&mut self.periods) {
             let start = Millis(now.0 - now.0 % period.bucket_ms);
             // After a small step back in time, the newest bucket continues.
@@ -107,11 +101,21 @@ impl TaskSeries {
             }
             buckets.push_back((start, events));
         }
-        if let (What::Completed, Some(run), Some(ending)) = (what, &job.run, &job.ending) {
+    }
+
+    fn add_finished(&mut self, now: Millis, work: &EndedWork) {
+        let events = TaskEvents {
+            submitted: 0,
+            completed: u64::from(work.what == What::Completed),
+            failed: u64::from(work.what == What::Failed),
+            failed_waiting: u64::from(work.what == What::Failed && work.was_waiting),
+        };
+        self.add(now, &work.queue, events);
+        if let (What::Completed, Some(duration_ms)) = (work.what, work.duration_ms) {
             if self.durations_ms.len() >= DURATIONS_MAX {
                 self.durations_ms.pop_front();
             }
-            self.durations_ms.push_back((now, ending.finished_ms.since(run.started_ms)));
+            self.durations_ms.push_back((now, duration_ms));
         }
     }
 
@@ -158,19 +162,29 @@ pub(crate) struct TaskRates {
 }
 
 impl TaskRates {
-    /// Counts the changes of the entry that `machine` has just applied.
-    pub(super) fn note(&mut self, machine: &Machine, now: Millis, changes: &[Change]) {
+    /// Counts the submits of the entry that `machine` has just applied.
+    pub(super) fn note_submits(&mut self, machine: &Machine, now: Millis, changes: &[Change]) {
         if !machine.has_tasks() {
             return;
         }
         for change in changes {
-            if matches!(change.what, What::Submitted | What::Completed | What::Failed)
+            if change.what == What::Submitted
                 && let Some(job) = change.job.and_then(|id| machine.job(id))
                 && let Some(task) = job.task()
                 && let Some(series) = self.series_mut(task, now)
             {
-                series.add(now, change.what, job);
+                series.add(now, &job.queue, TaskEvents { submitted: 1, ..TaskEvents::default() });
             }
+        }
+    }
+
+    pub(super) fn note_ended(&mut self, work: &EndedWork, now: Millis) {
+        let task = work.task();
+        if matches!(work.what, What::Completed | What::Failed)
+            && !task.is_empty()
+            && let Some(series) = self.series_mut(task, now)
+        {
+            series.add_finished(now, work);
         }
     }
 
@@ -239,7 +253,7 @@ mod tests {
         let job = NewJob { options: Options::shared(options), ..job };
         let applied =
             machine.apply(index, &Stamped { now, command: Command::SubmitJob(vec![job]) });
-        rates.note(machine, now, &applied.changes);
+        rates.note_submits(machine, now, &applied.changes);
     }
 
     #[test]

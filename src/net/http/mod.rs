@@ -260,7 +260,9 @@ async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> 
         }
         "/metrics" => match authorize_metrics(shared, admitted) {
             Ok(()) => {
-                let all = metrics(shared, true) + &on_scrape::render(ctx).await;
+                let is_prometheus =
+                    request.headers().contains_key("x-prometheus-scrape-timeout-seconds");
+                let all = metrics(shared, true) + &on_scrape::render(ctx, is_prometheus).await;
                 let mut page = text(StatusCode::OK, all);
                 let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
                 page.headers_mut().insert(CONTENT_TYPE, kind);
@@ -296,7 +298,7 @@ fn rejected(refusal: &Refusal) -> Response {
     response
 }
 
-/// The metrics need authorization because they reveal queue names.
+/// The metrics need authorization because they reveal the names of queues and tasks.
 fn authorize_metrics(shared: &Shared, admitted: &Admitted) -> Result<(), Refusal> {
     if shared.auth.shows_metrics() {
         return Ok(());

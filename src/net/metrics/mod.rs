@@ -1,5 +1,6 @@
 //! A node's metrics.
 
+mod job_totals;
 pub(super) mod on_scrape;
 mod prometheus;
 pub mod storage_status;

@@ -7,6 +7,7 @@ use async_std::future::timeout;
 
 use crate::collections::{self, CollectExt};
 use crate::jobs::cron::CronView;
+use crate::net::metrics::job_totals;
 use crate::net::metrics::prometheus::Page;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
@@ -18,8 +19,8 @@ use crate::types::Millis;
 use crate::wire::health::Finding;
 use crate::wire::message::{ClusterStatus, Reply, Request};
 
-/// How long a scrape waits for the Raft thread before it omits members and queues. The other
-/// metrics matter most when that thread is stuck.
+/// How long a scrape waits for the Raft thread before it omits members, queues and tasks. The
+/// other metrics matter most when that thread is stuck.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of queues with their own series. The queues with the longest wait are reported.
@@ -28,7 +29,7 @@ const QUEUES_MAX: usize = 100;
 /// Maximum number of crons in one metric. The crons with the worst values are reported.
 const CRONS_MAX: usize = 100;
 
-pub(in crate::net) async fn render(ctx: &Ctx) -> String {
+pub(in crate::net) async fn render(ctx: &Ctx, is_prometheus: bool) -> String {
     let view = ctx.shared.view.load();
     let mut page = Page::default();
     page.flag(
@@ -56,26 +57,27 @@ pub(in crate::net) async fn render(ctx: &Ctx) -> String {
     if let Ok(Reply::Health { findings: found, .. }) = own {
         findings(&found, &mut page);
     }
-    // Only the leader reports members, because no other node is in contact with all of them.
-    // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue
-    // once.
-    if !view.leads {
-        return page.text;
-    }
-    let now = (ctx.shared.wall)();
+    let (now, leads) = ((ctx.shared.wall)(), view.leads);
     let looked = replica_queries::look(ctx, move |look| {
         let mut page = Page::default();
-        if look.cluster.from_leader {
+        // Only the leader reports members, because no other node is in contact with all of them.
+        // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue
+        // once.
+        if leads && look.cluster.from_leader {
             members(&look.cluster, &mut page);
             queues(&look.machine, now, &mut page);
             crons(&look.machine, &mut page);
             let help = "Attempts whose worker is out of contact, and whose lease has not expired.";
             page.count("attempts_detached", help, look.machine.leases().detached_count());
         }
-        page.text
+        (page.text, look.rates.totals().clone())
     });
-    let more = timeout(QUERY_TIMEOUT, looked).await.ok().and_then(Result::ok);
-    page.text + &more.unwrap_or_default()
+    if let Ok(Ok((more, totals))) = timeout(QUERY_TIMEOUT, looked).await {
+        page.text += &more;
+        // This is outside the timeout, which could discard the only zero sample of a new series.
+        job_totals::render(&totals, is_prometheus.then(ctx.shared.clock), &mut page);
+    }
+    page.text
 }
 
 /// Complements `raftq_certificate_expires_seconds`. All values are 0 without TLS.

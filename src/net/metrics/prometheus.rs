@@ -11,13 +11,13 @@ pub(in crate::net) struct Page {
 
 impl Page {
     /// Writing to a `String` cannot fail, so the result is dropped here.
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
+    pub(super) fn line(&mut self, line: std::fmt::Arguments<'_>) {
         let written = self.text.write_fmt(line);
         debug_assert!(written.is_ok(), "a string takes every line");
         self.text.push('\n');
     }
 
-    fn head(&mut self, name: &str, help: &str, kind: &str) {
+    pub(super) fn head(&mut self, name: &str, help: &str, kind: &str) {
         self.line(format_args!("# HELP raftq_{name} {help}"));
         self.line(format_args!("# TYPE raftq_{name} {kind}"));
     }
@@ -125,4 +125,9 @@ impl Page {
             self.line(format_args!("{name}_micros_{suffix} {micros}"));
         }
     }
+}
+
+/// Escapes the value of a label.
+pub(super) fn escape(value: &str) -> String {
+    value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }

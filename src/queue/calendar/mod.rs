@@ -82,6 +82,11 @@ impl Calendar {
         shift(wall_ms, self.offset_before(precedes).saturating_neg())
     }
 
+    pub(in crate::queue) fn started_at(&self, run: &Run) -> Millis {
+        let index = Index(run.fence.0 / ASSIGNMENTS_PER_ENTRY_MAX);
+        self.event_to_log(run.started_ms, |step| index < step.index)
+    }
+
     fn offset_before(&self, precedes: impl Fn(&Step) -> bool) -> i64 {
         self.steps.iter().find(|it| precedes(it)).map_or(self.offset_ms, |it| it.former_offset_ms)
     }
@@ -150,8 +155,7 @@ impl Machine {
 
     /// Returns the log time at which an attempt started.
     pub(crate) fn started_at(&self, run: &Run) -> Millis {
-        let index = Index(run.fence.0 / ASSIGNMENTS_PER_ENTRY_MAX);
-        self.calendar.event_to_log(run.started_ms, |step| index < step.index)
+        self.calendar.started_at(run)
     }
 
     /// Returns the log time before which a job must not start, if its submit asked for one.

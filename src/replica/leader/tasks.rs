@@ -63,6 +63,7 @@ impl<W> Replica<W> {
             let awaited_handover = self.raft.previous_leader_term();
             self.leader = Some(LeaderState { term, awaited_handover, ..LeaderState::default() });
             self.deadlines.begin_term(self.now);
+            self.rates.begin_own_term(term);
             self.clock.observe(self.machine.now(), self.now);
             if let Err(error) = self.name_cluster() {
                 log::debug!("cannot assign the cluster id yet: {error}");

@@ -10,6 +10,7 @@ mod disk_space;
 mod founding;
 mod groups;
 pub(crate) mod healing;
+mod job_metrics;
 mod joining;
 mod logs;
 mod lost_files;
