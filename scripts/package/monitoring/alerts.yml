@@ -210,12 +210,18 @@ groups:
           summary: "Jobs of the queue {{ $labels.queue }} wait for over 15 minutes."
           description: raftq why ID says what for.
 
+      # At least three jobs of a task, and over 5% of them, have failed within 15 minutes.
       - alert: RaftqJobsFail
-        expr: min by (job) (raftq_jobs{status="failed"} - raftq_jobs{status="failed"} offset 15m) > 0
-        for: 30m
+        expr: >
+          (sum by (job, queue, task) (increase(raftq_jobs_finished_total{status="failed"}[15m])) >= 3)
+          / sum by (job, queue, task) (increase(raftq_jobs_finished_total{status!="cancelled"}[15m]))
+          > 0.05
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Jobs of {{ $labels.job }} keep failing."
+          summary: >-
+            {{ $value | humanizePercentage }} of the {{ with $labels.task }}{{ . }} {{ end }}jobs
+            in the queue {{ $labels.queue }} fail.
           description: See raftq dead list.
 
       - alert: RaftqCronFails

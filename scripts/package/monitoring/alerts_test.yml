@@ -318,12 +318,26 @@ tests:
   - name: RaftqJobsFail
     interval: 1m
     input_series:
-      - {series: 'raftq_jobs{job="raftq-bad",status="failed"}', values: 0+1x60}
-      - {series: 'raftq_jobs{job="raftq-good",status="failed"}', values: 5x40 6x20}
-    promql_expr_test:
-      - expr: count by (job) (ALERTS{alertname="RaftqJobsFail",alertstate="firing"})
-        eval_time: 50m
-        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+      # The first burst of a new task, beside a busy and healthy one.
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",instance="a",queue="pay",task="charge",status="failed"}', values: _x20 0 6x30}
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",instance="a",queue="pay",task="charge",status="completed"}', values: _x20 0 94x30}
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",instance="a",queue="pay",task="charge",status="cancelled"}', values: _x20 0 900x30}
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",instance="a",queue="pay",task="refund",status="completed"}', values: 0+1000x50}
+      # Too small a share, too few, and old failures before a restart or a first scrape.
+      - {series: 'raftq_jobs_finished_total{job="raftq-good",instance="a",queue="pay",task="charge",status="failed"}', values: 0+4x50}
+      - {series: 'raftq_jobs_finished_total{job="raftq-good",instance="b",queue="pay",task="charge",status="completed"}', values: 0+96x50}
+      - {series: 'raftq_jobs_finished_total{job="raftq-good",instance="a",queue="pay",task="rare",status="failed"}', values: 0x20 2x30}
+      - {series: 'raftq_jobs_finished_total{job="raftq-good",instance="a",queue="pay",task="old",status="failed"}', values: 500x18 stale 0x30}
+      - {series: 'raftq_jobs_finished_total{job="raftq-good",instance="b",queue="pay",task="old",status="failed"}', values: _x20 500x30}
+    alert_rule_test:
+      - alertname: RaftqJobsFail
+        eval_time: 23m
+        exp_alerts:
+          - exp_labels: {job: raftq-bad, queue: pay, task: charge, severity: warning}
+            exp_annotations:
+              summary: 6% of the charge jobs in the queue pay fail.
+              description: See raftq dead list.
+      - {alertname: RaftqJobsFail, eval_time: 37m, exp_alerts: []}
 
   - name: RaftqCronFails
     interval: 1m
