@@ -20,7 +20,6 @@ class Threads:
         self._waiting: collections.deque[tuple[Callable[[], Any], Future[Any]]]
         self._waiting = collections.deque()
         self._lock = threading.Lock()
-        self._last: Future[Any] | None = None
 
     def submit(self, request: Callable[[], T]) -> Future[T]:
         future: Future[T] = Future()
@@ -29,13 +28,7 @@ class Threads:
             if self._room:  # The thread counts itself, because a signal can interrupt `start`.
                 threading.Thread(target=self._run, daemon=True).start()
             self._waiting.append((request, future))
-            self._last = future
         return future
-
-    def join(self) -> None:
-        """Waits for the latest request."""
-        if self._last:
-            self._last.exception()
 
     def _run(self) -> None:
         with self._lock:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import _thread
 import os
 import threading
+from collections import deque
 from collections.abc import Callable
 from concurrent import futures
 from multiprocessing.connection import Connection
@@ -14,7 +16,6 @@ from .._core import Final, Map
 from .._errors import AttemptEnded
 from .._job._context import Context
 from .._job._event_loop import CANCEL_CHECK_S
-from .._job._threads import Threads
 from ._logs import TAIL_BYTES
 
 # A result, and the exception that replaces it.
@@ -49,7 +50,7 @@ class Link:
         self._connection, self.is_new = connection, is_new
         self._pid = os.getpid()
         self._sending, self._exchanging = threading.RLock(), threading.Lock()
-        self._exchanges = Threads(1)
+        self._requests: deque[tuple[Write | None, list[Response], threading.Lock]] = deque()
         self._is_closed = False
 
     def log(self, text: str) -> None:
@@ -73,7 +74,7 @@ class Link:
 
     def close(self) -> None:
         """Waits for the requests that their callers have given up."""
-        self._exchanges.join()
+        self._exchange_all()
         with self._exchanging, self._sending:
             self._is_closed = True
 
@@ -86,20 +87,36 @@ class Link:
     def _call(self, request: Write | None) -> Any:
         if os.getpid() != self._pid:
             raise Final("a process that a task has forked cannot use steps and cursors")
-        # In the main thread, a signal handler's exception could leave the response in the pipe.
-        result, error = self._exchanges.submit(lambda: self._exchange(request)).result()
+        # In the main thread, a signal handler's exception could leave the response in the pipe. It
+        # could also break the locks inside a `Thread` or a `Future`, so this uses neither.
+        responses: list[Response] = []
+        answered = threading.Lock()
+        answered.acquire()
+        self._requests.append((request, responses, answered))
+        _thread.start_new_thread(self._exchange_all, ())
+        answered.acquire()
+        result, error = responses.pop()
         if error:
             raise error
         return result
 
-    def _exchange(self, request: Write | None) -> Response:
+    def _exchange_all(self) -> None:
         with self._exchanging:
-            if self._is_closed:
-                raise AttemptEnded
-            self._send("checkpoint", request)
-            self._connection.poll(None)  # Under gevent, only this lets other threads run.
-            response: Response = self._connection.recv()
-            return response
+            while self._requests:
+                request, responses, answered = self._requests.popleft()
+                try:
+                    responses.append(self._exchange(request))
+                except BaseException as error:
+                    responses.append((None, error))
+                answered.release()
+
+    def _exchange(self, request: Write | None) -> Response:
+        if self._is_closed:
+            raise AttemptEnded
+        self._send("checkpoint", request)
+        self._connection.poll(None)  # Under gevent, only this lets other threads run.
+        response: Response = self._connection.recv()
+        return response
 
 
 def respond(context: Context, request: Write | None, check: Callable[[], None]) -> Response:
