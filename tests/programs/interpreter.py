@@ -190,10 +190,6 @@ class Attempt:
         self.record("kept")
 
 
-def raise_impatient(*_):
-    raise Impatient
-
-
 def in_thread(function, *args):
     pool = futures.ThreadPoolExecutor(1)
     future = pool.submit(function, *args)
@@ -203,6 +199,11 @@ def in_thread(function, *args):
 
 class Blocking(Attempt):
     def step(self, op, begun=None):
+        def raise_impatient(*_: object) -> None:
+            # A fast host saves within the alarm's time, and a step that has returned is used up.
+            if value is None:
+                raise Impatient
+
         def work(has_alarm: bool) -> str:
             with self.effect(op["name"], op["fails"]) as value:
                 if begun:
@@ -214,7 +215,7 @@ class Blocking(Attempt):
                 signal.setitimer(signal.ITIMER_REAL, 0.001)
             return value
 
-        has_alarm = op["impatient"] and KIND == "process"
+        value, has_alarm = None, op["impatient"] and KIND == "process"
         try:
             try:
                 value = self.job.step(op["name"], work, has_alarm)
