@@ -141,7 +141,7 @@ struct Waiting {
 #[derive(Debug)]
 struct Caller {
     until: Moment,
-    /// Replaces `until` while a part of a frame has arrived.
+    /// Replaces `until` while a large frame is in transit, because another try would repeat it.
     deadline: Moment,
     /// `None` after a timeout. The request keeps its permit until the response arrives, because the
     /// node is still counting the request.
@@ -404,14 +404,14 @@ impl Shared {
 
     /// Fails overdue requests with a timeout, and admits proposals that have waited too long.
     /// Returns the time of the next check, which is `next` or earlier, or `None` without requests.
-    pub(crate) fn expire(&self, now: Moment, next: Moment, is_receiving: bool) -> Option<Moment> {
+    pub(crate) fn expire(&self, now: Moment, next: Moment, is_in_transit: bool) -> Option<Moment> {
         let mut late = Vec::new();
         let mut state = self.state();
         let (overdue, paced_until) = self.proposals.expire(now);
         let mut next_check_at = paced_until.map_or(next, |until| until.min(next));
         for Waiting { was_sent, callers, .. } in state.waiting.values_mut() {
             for caller in callers.iter_mut().filter(|caller| caller.answer.is_some()) {
-                let is_extended = is_receiving && caller.until <= now;
+                let is_extended = is_in_transit && caller.until <= now;
                 let until = if is_extended { caller.deadline } else { caller.until };
                 if until <= now {
                     late.extend(caller.answer.take().map(|answer| (answer, *was_sent)));

@@ -237,7 +237,7 @@ impl Connection {
     }
 
     /// Acquires a permit, sends a request, and waits for the response until `until`. While a large
-    /// response is arriving, the wait may last until `deadline`. Safe to cancel.
+    /// frame is in transit, the wait may last until `deadline`. Safe to cancel.
     pub(crate) async fn ask(
         &self,
         request: &Arc<Request>,
@@ -364,6 +364,7 @@ async fn drive(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, frames: Reader
         received: Vec::new(),
         step_at: clock::now().after(SILENCE_STEP),
         silent_steps: 0,
+        sending_until: Moment(0),
         is_parked: true,
         timer: None,
     };
@@ -382,6 +383,8 @@ struct Driver {
     /// The end of the current silence interval. Any sign of life restarts the interval.
     step_at: Moment,
     silent_steps: u32,
+    /// Until then, the last bytes of a slow upload or the response to them may be in transit.
+    sending_until: Moment,
     /// The last check found no requests, so no timer runs until the next request.
     is_parked: bool,
     /// A deadline and its timer. All requests share this timer.
@@ -403,6 +406,7 @@ impl Driver {
         }
         let end = end.or_else(|| self.watch(context)).or_else(|| self.shared.write_on(context));
         if self.shared.take_drained() {
+            self.sending_until = clock::now().after(SILENCE_STEP.saturating_mul(SILENCE_STEPS_MAX));
             self.end_silence();
         }
         end.map_or(Poll::Pending, Poll::Ready)
@@ -472,8 +476,8 @@ impl Driver {
                     return Some(silence);
                 }
             }
-            let is_receiving = !self.frames.buffer.is_empty();
-            self.is_parked = self.shared.expire(now, self.step_at, is_receiving).is_none();
+            let is_in_transit = !self.frames.buffer.is_empty() || now < self.sending_until;
+            self.is_parked = self.shared.expire(now, self.step_at, is_in_transit).is_none();
         }
     }
 

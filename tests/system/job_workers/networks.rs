@@ -189,6 +189,19 @@ fn stored_output_crosses_a_slow_link_once() {
 }
 
 #[test]
+fn concurrent_submits_cross_a_slow_link_once() {
+    const PAYLOAD_BYTES: usize = 300_000;
+    let mut cluster = cluster("slow submits", 1);
+    let link = Link::to(cluster.addr(1), Duration::ZERO, MEGABIT);
+    advertise(&mut cluster, std::slice::from_ref(&link.addr));
+    let client = Client::builder().seeds([&link.addr]).request_timeout(PATIENCE).build().unwrap();
+    let submits = (0..3).map(|_| client.submit(Job::payload("mail", vec![0; PAYLOAD_BYTES])));
+    block_on(futures::future::try_join_all(submits)).unwrap();
+    let uploaded = link.uploaded.load(Ordering::Relaxed);
+    assert!(uploaded < PAYLOAD_BYTES * 7 / 2, "{uploaded} bytes");
+}
+
+#[test]
 fn status_warns_of_a_long_round_trip_and_exits_with_zero() {
     let mut cluster = cluster("round trip", 2);
     let link = |id| Link::to(cluster.addr(id), Duration::from_millis(55), Duration::ZERO).addr;
