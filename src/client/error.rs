@@ -105,14 +105,15 @@ impl Story {
 impl fmt::Display for Story {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tries = if self.attempts == 1 { "try" } else { "tries" };
-        write!(f, "in {:.1} s ({} {tries}", self.waited.as_secs_f64(), self.attempts)?;
-        if !self.asked.is_empty() {
-            write!(f, "; asked {}", self.asked.join(", "))?;
-        }
-        if !self.last.is_empty() {
-            write!(f, "; last: {}", self.last)?;
-        }
-        write!(f, ")")
+        // A failed connection is not counted as a try.
+        let details = [
+            (self.attempts > 0).then(|| format!("{} {tries}", self.attempts)),
+            (!self.asked.is_empty()).then(|| format!("asked {}", self.asked.join(", "))),
+            (!self.last.is_empty()).then(|| format!("last: {}", self.last)),
+        ];
+        let details: Vec<String> = details.into_iter().flatten().collect();
+        write!(f, "in {:.1} s", self.waited.as_secs_f64())?;
+        if details.is_empty() { Ok(()) } else { write!(f, " ({})", details.join("; ")) }
     }
 }
 
@@ -234,6 +235,12 @@ mod tests {
         assert!(
             refused.to_string().ends_with("NOT_FOUND: no such job (from n2:7102, try 3, 2.1 s)")
         );
+    }
+
+    #[test]
+    fn request_without_a_connection_reports_no_tries() {
+        let story = Story { last: "connection refused".into(), ..Story::default() };
+        assert_eq!(story.to_string(), "in 0.0 s (last: connection refused)");
     }
 
     #[test]
