@@ -104,7 +104,7 @@ fn body(seen: &Seen<'_>, frame: &Frame, period: Period, started: Millis) -> Mark
                         span .running { "Submitted" } span .completed { "Completed" }
                         span .failed { "Failed" }
                     } }
-                    th .end title="Jobs submitted per minute" { "Jobs/min" }
+                    th .end title="Jobs submitted per minute of the whole period" { "New/min" }
                     th .end { "Pending" }
                     th .end title="Pending jobs that wait for a retry" { "Retrying" }
                     th .end { "Running" }
@@ -159,7 +159,7 @@ fn row(frame: &Frame, task: &Task<'_>, period: Period) -> Markup {
             td {
                 @if let Some(series) = series { (task_chart(&series.buckets(period, frame.now))) }
             }
-            td .end data-label="jobs/min" {
+            td .end data-label="new/min" {
                 @if events.is_some() { (ratio(submitted * 60_000, period.length_ms())) }
             }
             (cell("pending", counts.pending))
