@@ -478,7 +478,7 @@ fn describe(
         ("finished", job.finished_ms.map(moment).unwrap_or_default()),
         ("waits", job.held_ms.map(|at| format!("until {}", moment(at))).unwrap_or_default()),
         ("progress", show::progress_in_words(job)),
-        ("job", show::body_in_words(job)),
+        ("job", show::describe_body(job)),
     ];
     show::fields(fields.into_iter().chain(options), out)?;
     if !job.past.is_empty() {

@@ -2,6 +2,7 @@
 
 pub use crate::compat::cli_show::*;
 use std::collections::BTreeMap;
+use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
 use clap::Args;
@@ -38,6 +39,9 @@ use crate::worker::emptied_files;
 /// Maximum time spent reading the logs of a job's attempts from their workers.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Maximum characters of a payload that a terminal shows.
+const PAYLOAD_CHARS_MAX: usize = 200;
+
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -49,8 +53,8 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(3);
         The \"note\" key describes cleanup after an attempt that completed. A running job also \
         has \"attempt_lease\" (lease_ms worker_too_old detached_ms expires_ms) and any \
         \"resources\". A finished command has \"cpu_ms\" and \"peak_memory_bytes\". \
-        \"checkpoints\" lists any saved steps and cursors (name kind attempt fence saved_ms \
-        duration_ms version value_bytes)."
+        \"earlier_usage\" has the same for earlier attempts. \"checkpoints\" lists any saved steps \
+        and cursors (name kind attempt fence saved_ms duration_ms version value_bytes)."
 )]
 pub struct ShowArgs {
     /// The job's id, or its first or last digits.
@@ -84,7 +88,7 @@ pub(crate) fn show_record(
         ("queue", job.queue.to_string()),
         ("status", job.status.as_str().into()),
         ("progress", progress_in_words(job)),
-        ("job", body_in_words(job)),
+        ("job", describe_body(job)),
     ];
     self::fields(fields.into_iter().chain(record_fields(record, session)), out)?;
     out.line("")?;
@@ -146,6 +150,19 @@ pub fn body_in_words(job: &JobView) -> String {
         Some(Body::Payload(bytes)) => format!("{} bytes of payload", bytes.len()),
         None => String::new(),
     }
+}
+
+/// Like [`body_in_words`], which scripts read, but a terminal also gets the start of a payload.
+pub(super) fn describe_body(job: &JobView) -> String {
+    let words = body_in_words(job);
+    let Some(Body::Payload(bytes)) = &job.body else { return words };
+    let text = str::from_utf8(bytes).unwrap_or_default().trim();
+    if text.is_empty() || !stdout().is_terminal() {
+        return words;
+    }
+    let start: String = text.chars().take(PAYLOAD_CHARS_MAX).collect();
+    let rest = if start.len() < text.len() { "\u{2026}" } else { "" };
+    format!("{words}: {}{rest}", plain(&start.replace(['\n', '\t'], " ")))
 }
 
 /// Options that [`options_in_words`] or [`in_words`] describe. Others are shown raw.

@@ -1,4 +1,4 @@
-//! The questions that subcommands ask on a terminal.
+//! What subcommands ask and show only on a terminal.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -12,6 +12,7 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [SCRIPT] => {
             terminal_is_asked_before_a_purge,
+            only_a_terminal_is_shown_the_payload,
         }
     }
 }
@@ -47,4 +48,27 @@ fn terminal_is_asked_before_a_purge() {
         assert!(code == 0 || failed() == 50);
     }
     until("the purge", || (failed() == 0).then_some(()));
+}
+
+fn only_a_terminal_is_shown_the_payload() {
+    let cluster = Cluster::start("shown-payload", 1, &["--slots", "0"]);
+    let longest = "é".repeat(200);
+    for (payload, shown) in [
+        (b"{\"to\":\n7}\x1b[2J".to_vec(), ": {\"to\": 7}?[2J".to_owned()),
+        (longest.clone().into_bytes(), format!(": {longest}")),
+        (format!("{longest}x").into_bytes(), format!(": {longest}\u{2026}")),
+        (vec![0xff, 0], String::new()),
+    ] {
+        let id = cluster.raftq_in(&["submit", "--payload", "-"], &payload).stdout;
+        let id = str::from_utf8(&id).unwrap().trim();
+        let size = format!("{} bytes of payload", payload.len());
+        for verb in ["get", "show"] {
+            assert!(cluster.ok(&[verb, id]).contains(&format!("{size}\n")));
+            let line = format!("raftq --addrs {} {verb} {id}", cluster.addrs());
+            let mut terminal = Command::new("script");
+            terminal.args(["-qec", &line, "/dev/null"]).env("PATH", path_with_raftq());
+            let text = String::from_utf8(terminal.output().unwrap().stdout).unwrap();
+            assert!(text.contains(&format!("{size}{shown}\r\n")), "{text}");
+        }
+    }
 }
