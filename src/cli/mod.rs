@@ -149,7 +149,8 @@ pub struct GlobalArgs {
 
     /// Time limit for one request including retries, such as 500ms, 5s or 2m [default: 10s].
     ///
-    /// The `wait` and `submit --wait` commands have no time limit unless this option is given.
+    /// The `wait` and `submit --wait` commands have no time limit unless this option is given. To
+    /// limit how long a job may run, use --job-timeout.
     #[arg(long, global = true, value_name = "DUR", value_parser = limit)]
     #[arg(help_heading = "Global options", allow_hyphen_values = true)]
     pub timeout: Option<Duration>,
@@ -190,10 +191,20 @@ enum MainCommand {
     /// Print the status of jobs, one word each.
     Status(StatusArgs),
     /// List jobs, oldest first.
+    ///
+    /// Jobs are sorted by id, and a generated id starts with a timestamp. --newest sorts by
+    /// submission instead. A row shows the first 120 bytes of the command or payload ("preview" in
+    /// JSON). Times are relative on a terminal, and exact elsewhere.
     List(ListArgs),
     /// Wait until jobs have finished.
+    ///
+    /// The first 1024 unfinished jobs are checked at least once a second, and the others in turn. A
+    /// job that is purged before it is checked counts as not existing.
     Wait(WaitArgs),
     /// Cancel pending or running jobs.
+    ///
+    /// An abbreviated id needs its last 8 digits or its first 20, because the first 12 are a
+    /// timestamp. If any id is malformed or ambiguous, no job is changed.
     Cancel(CancelArgs),
     /// Skip the remaining delay or backoff of pending jobs.
     RunNow(RunNowArgs),
@@ -230,6 +241,9 @@ enum MainCommand {
     /// Report progress from inside a job.
     Progress(ProgressArgs),
     /// Request a delayed retry from inside a job.
+    ///
+    /// The delay has no jitter. An exit code in --final-codes overrides the request. If two holds
+    /// overlap, the later end applies.
     RetryAfter(RetryAfterArgs),
     /// Show the cluster on one screen, refreshed every second.
     Top(TopArgs),
@@ -246,6 +260,9 @@ enum MainCommand {
     /// Check a node's data directory without changing it.
     Doctor(DoctorArgs),
     /// Create a new cluster from a surviving node after losing the majority.
+    ///
+    /// Uncommitted entries are kept, so an unacknowledged job may appear. The old files move to
+    /// DIR/before-recovery-N, and the disk needs space for one more snapshot.
     Recover(RecoverArgs),
     /// Create, list or revoke tokens.
     Token(TokenArgs),
@@ -266,23 +283,6 @@ enum MainCommand {
     #[command(hide = true)]
     Guard(GuardArgs),
 }
-
-/// The headings of `--help`, each with its subcommands.
-const GROUPS: [(&str, &[&str]); 7] = [
-    (
-        "Jobs",
-        &[
-            "submit", "run", "get", "status", "list", "wait", "cancel", "run-now", "update",
-            "logs", "result", "inputs", "show", "why", "dead", "workflow",
-        ],
-    ),
-    ("Queues and schedules", &["queue", "cron", "batch"]),
-    ("Workers", &["worker", "workers", "step", "cursor", "progress", "retry-after"]),
-    ("Monitoring", &["top", "watch", "health", "log"]),
-    ("Cluster", &["node", "cluster", "config", "backup", "doctor", "recover"]),
-    ("Access", &["token", "auth", "cert"]),
-    ("Development and testing", &["dev", "bench", "sim"]),
-];
 
 /// Runs a subcommand, and returns its exit code.
 fn dispatch(cli: &CommandLine) -> Result<u8, Failure> {

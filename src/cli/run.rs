@@ -11,14 +11,16 @@ use clap::{CommandFactory, FromArgMatches};
 use rustix::process::getpid;
 use signal_hook::consts::SIGHUP;
 
+use crate::cli::batches::{BatchArgs, BatchVerb};
 use crate::cli::config::flags;
+use crate::cli::cron::{CronCommand, CronOptions};
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
 use crate::cli::submit::placement::warn_about_needs;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::own_attempt::own_attempt;
-use crate::cli::{CommandLine, GROUPS, MainCommand, backup, dispatch, help};
+use crate::cli::{CommandLine, MainCommand, backup, dispatch, help};
 use crate::jobs::terminal::printable;
 use crate::node::journal;
 use crate::worker::guard::reset_inherited_signals;
@@ -41,11 +43,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(failure.exit.code());
         }
     };
-    let cli = match parse(args) {
+    let cli = match parse(&args) {
         Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(report_parse_error(&error).code()),
     };
     ignore_reloads_inside_job(&cli.verb);
+    note_request_timeout(&cli.verb, &args);
     start_logging(log_level(&cli.verb));
     limit_executor(&cli.verb);
     let code = match dispatch(&cli) {
@@ -95,11 +98,35 @@ fn limit_executor(verb: &MainCommand) {
     }
 }
 
-fn parse(args: Vec<OsString>) -> Result<CommandLine, clap::Error> {
-    let matches = help::grouped(CommandLine::command(), &GROUPS).try_get_matches_from(args)?;
+fn parse(args: &[OsString]) -> Result<CommandLine, clap::Error> {
+    let matches = CommandLine::command()
+        .try_get_matches_from(args)
+        .map_err(|error| help::improve(error, args, CommandLine::command()))?;
     warn_about_needs(&matches);
     CommandLine::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut CommandLine::command()))
+}
+
+/// Prints a note if `--timeout` stands among the options of a new job, which it does not limit.
+fn note_request_timeout(verb: &MainCommand, args: &[OsString]) {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others wait, or create no job")]
+    let (name, job) = match verb {
+        MainCommand::Submit(submit) if !submit.args.wait => ("submit", &submit.args.options),
+        MainCommand::Cron(CronOptions { verb: CronCommand::Add(add) }) => ("cron", &add.options),
+        MainCommand::Batch(BatchArgs { verb: BatchVerb::Open(open) }) => {
+            ("batch", &open.submit.options)
+        }
+        _ => return,
+    };
+    // Clap does not say on which side of the subcommand a global option was.
+    let words = args.iter().filter_map(|it| it.to_str()).skip_while(|it| *it != name);
+    let mut flags = words.take_while(|it| *it != "--").filter_map(|it| it.split('=').next());
+    if job.job_timeout.is_none() && flags.any(|it| it == "--timeout") {
+        narrate(&format!(
+            "raftq: note: --timeout limits this request, not the job. To limit the job, use \
+            --job-timeout.\nTo hide this note, put --timeout before `{name}`."
+        ));
+    }
 }
 
 /// Returns whether a subcommand only displays data. Losing such output is harmless.

@@ -1,7 +1,10 @@
-//! The top-level `--help`: subcommands by task, examples and exit codes. Also `--version`.
+//! The layout of `-h` and `--help`, the top-level help text, and `--version`.
 
+mod hints;
 pub(super) mod man;
+mod short;
 
+use std::ffi::OsString;
 use std::sync::LazyLock;
 
 use clap::Command;
@@ -38,25 +41,81 @@ If several jobs have different results, the exit code is the first that applies 
 4, 2, 3, 1, 8. If writing to stdout fails, the exit code is 1. A closed pipe is not an error for \
 commands that only display data (raftq list | head).";
 
-/// Lists the subcommands under headings, which clap cannot do. Subcommands that are in no group
-/// come last.
-pub(super) fn grouped(command: Command, groups: &[(&str, &[&str])]) -> Command {
-    let visible = || command.get_subcommands().filter(|it| !it.is_hide_set());
-    let is_grouped = |name: &str| groups.iter().any(|(_, names)| names.contains(&name));
-    let others: Vec<&str> = visible().map(Command::get_name).filter(|it| !is_grouped(it)).collect();
+const SHORT_EXAMPLES: &str = "\
+Examples:
+  raftq dev                              start one node for development
+  raftq run -- echo hello                run a command as if it ran here
+  raftq submit -- sh -c 'sleep 5; date'  submit a job and print its id
+  raftq logs -f ID                       follow its output
+  raftq dead retry ID                    run it again if it has failed
+
+For the common options of a command: raftq COMMAND -h
+For all commands and the exit codes: raftq --help";
+
+/// The headings of `--help`, each with its subcommands.
+const GROUPS: [(&str, &[&str]); 7] = [
+    (
+        "Jobs",
+        &[
+            "submit", "run", "get", "status", "list", "wait", "cancel", "run-now", "update",
+            "logs", "result", "inputs", "show", "why", "dead", "workflow",
+        ],
+    ),
+    ("Queues and schedules", &["queue", "cron", "batch"]),
+    ("Workers", &["worker", "workers", "step", "cursor", "progress", "retry-after"]),
+    ("Monitoring", &["top", "watch", "health", "log"]),
+    ("Cluster", &["node", "cluster", "config", "backup", "doctor", "recover"]),
+    ("Access", &["token", "auth", "cert"]),
+    ("Development and testing", &["dev", "bench", "sim"]),
+];
+
+/// The same for `-h`, which only names the other subcommands.
+const COMMON_GROUPS: [(&str, &[&str]); 3] = [
+    ("Jobs", &["submit", "run", "list", "get", "logs", "why", "wait", "cancel", "dead"]),
+    ("Queues and workers", &["queue", "cron", "worker", "top"]),
+    ("Cluster", &["dev", "node", "cluster", "backup", "token"]),
+];
+
+/// Improves the error with which `grammar` rejected `args`. Clap also returns the help as an error.
+/// The line is parsed again, so that a valid command does not pay for the layout of the help.
+pub(super) fn improve(error: clap::Error, args: &[OsString], grammar: Command) -> clap::Error {
+    let mut grammar = short::shorten(grouped(grammar), "raftq");
+    let mut error = grammar.try_get_matches_from_mut(args).err().unwrap_or(error);
+    hints::add_tip(&mut error, args, &grammar);
+    error
+}
+
+/// Lists the subcommands under headings, which clap cannot do.
+fn grouped(command: Command) -> Command {
+    let (common, all) = (listing(&command, &COMMON_GROUPS), listing(&command, &GROUPS));
     let style = command.get_styles().get_header();
-    let width = visible().map(|it| it.get_name().len()).max().unwrap_or_default();
-    let mut listing = String::new();
-    for (heading, names) in groups.iter().copied().chain([("Other", others.as_slice())]) {
-        let members = names.iter().filter_map(|name| command.find_subcommand(name));
-        let rows: String = members.map(|it| row(it, width)).collect();
-        if !rows.is_empty() {
-            listing += &format!("{style}{heading}:{style:#}\n{rows}\n");
-        }
-    }
     let options = format!("{style}Options:{style:#}\n{{options}}");
     let head = "{about-with-newline}\n{usage-heading} {usage}";
-    command.help_template(format!("{head}\n\n{listing}{options}{{after-help}}"))
+    command
+        .help_template(format!("{head}\n\n{{before-help}}{options}{{after-help}}"))
+        .before_help(common)
+        .before_long_help(all)
+        .after_help(SHORT_EXAMPLES)
+        .after_long_help(EXAMPLES)
+}
+
+/// Subcommands that are in no group come last, without their summaries.
+fn listing(command: &Command, groups: &[(&str, &[&str])]) -> String {
+    let visible = command.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name);
+    let (listed, others): (Vec<&str>, Vec<&str>) =
+        visible.partition(|name| groups.iter().any(|(_, names)| names.contains(name)));
+    let style = command.get_styles().get_header();
+    let width = listed.iter().map(|name| name.len()).max().unwrap_or_default();
+    let mut listing = String::new();
+    for (heading, names) in groups {
+        let members = names.iter().filter_map(|name| command.find_subcommand(name));
+        let rows: String = members.map(|it| row(it, width)).collect();
+        listing += &format!("{style}{heading}:{style:#}\n{rows}\n");
+    }
+    if !others.is_empty() {
+        listing += &format!("{style}Other:{style:#}\n  {}", others.join(", "));
+    }
+    listing.trim_end().to_owned()
 }
 
 fn row(subcommand: &Command, width: usize) -> String {
@@ -71,8 +130,8 @@ mod tests {
     #[test]
     fn the_longest_subcommand_is_separated_from_its_summary() {
         let subcommands = ["get", "retry-after"].map(|name| Command::new(name).about("Summary"));
-        let mut command = grouped(Command::new("raftq").subcommands(subcommands), &[]);
-        let help = command.render_help().to_string();
-        assert!(help.contains("  get          Summary\n  retry-after  Summary\n"), "{help}");
+        let command = Command::new("raftq").subcommands(subcommands);
+        let help = listing(&command, &[("Jobs", &["get", "retry-after"])]);
+        assert!(help.ends_with("  get          Summary\n  retry-after  Summary"), "{help}");
     }
 }

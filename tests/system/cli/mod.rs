@@ -10,6 +10,7 @@ mod dead;
 mod dev;
 mod doctor;
 mod fake_node;
+mod help;
 mod leases;
 mod node;
 mod outcomes;
