@@ -45,8 +45,8 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         step fails. Put a pipeline inside COMMAND, because a saved step reads no input.\n\n\
         The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
         unavailable, this waits. A stopping worker briefly delays SIGTERM for a running step. \
-        After SIGTERM, a step waits for COMMAND, and is saved only if COMMAND ignores that \
-        signal.\n\n\
+        After SIGTERM, a step waits for COMMAND, and is saved only if COMMAND ignores that signal \
+        (trap '' TERM) and succeeds within the job's --kill-after.\n\n\
         Example:\n  \
         dump=$(raftq step dump -- ./dump-to-storage)\n  \
         raftq step verify --stream -- ./verify \"$dump\"")]
@@ -57,6 +57,8 @@ pub struct StepArgs {
     name: String,
 
     /// Pass stdout through as it is written, and save only that the step has finished.
+    ///
+    /// A saved step then prints nothing. Rename a step when you add or remove this flag.
     #[arg(long)]
     stream: bool,
 

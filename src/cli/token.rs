@@ -65,10 +65,16 @@ pub struct AddArgs {
     pub role: Role,
 
     /// Restrict the token to this queue, or to a prefix that ends in * (repeatable).
+    ///
+    /// Such a token cannot use the web pages, nc, /metrics, or the lists of queues and crons. It
+    /// must name a queue or a batch to list jobs.
     #[arg(long = "queue", value_name = "QUEUE")]
     pub queues: Vec<QueuePattern>,
 
     /// Also allow submitting commands, which amounts to shell access as a node's user.
+    ///
+    /// Without this flag, the token also cannot cancel, retry, update, run or replace a command, or
+    /// close its batch.
     #[arg(long)]
     pub commands: bool,
 

@@ -152,6 +152,8 @@ pub struct JobOptions {
 
     /// If an unfinished job in the queue has this key, print that job's id instead of creating a
     /// job.
+    ///
+    /// Keys are compared byte by byte.
     #[arg(long, value_name = "KEY")]
     #[serde(deserialize_with = "from_str")]
     #[schemars(description = "If an unfinished job in the queue has this key, return that job \
@@ -232,6 +234,8 @@ pub struct JobOptions {
     /// Write the command's stdout to this file on its host, instead of storing it with the job. The
     /// path is relative to the command's directory, and may contain {id} and {attempt}. Each
     /// attempt overwrites the file.
+    ///
+    /// For a literal brace, write {{ or }}. Two jobs of one `raftq submit` cannot share a file.
     #[arg(long, value_name = "PATH")]
     #[serde(alias = "stdout_path")]
     pub stdout: Option<String>,

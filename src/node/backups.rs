@@ -50,6 +50,9 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 pub struct Timetable {
     /// Save backups in this directory, which is created if missing. Enable backups on two nodes,
     /// and use a different disk than the data directory.
+    ///
+    /// Files are named raftq-CLUSTER-nodeN-TIME-INDEX.backup. A backup fails without a quorum, or
+    /// if it would leave less than 256 MiB free, and is retried within a minute.
     #[arg(long, value_name = "DIR", help_heading = "Backups")]
     pub backup_dir: Option<PathBuf>,
 
@@ -65,6 +68,9 @@ pub struct Timetable {
 
     /// Shell command to run after each backup. "$1" is the path of the backup file, for example
     /// 'rclone copy "$1" remote:raftq'. If the command fails, the backup counts as failed.
+    ///
+    /// The command runs as the node's user, for up to an hour or --backup-every, whichever is
+    /// longer.
     #[arg(long, value_name = "CMD", requires = "backup_dir", help_heading = "Backups")]
     pub backup_then: Option<String>,
 }

@@ -39,6 +39,9 @@ pub struct EquipmentArgs {
 
     /// Keep the full output of commands below this directory [default: the data directory, or else
     /// a temporary one].
+    ///
+    /// The files are DIR/output-WORKER/JOB.FENCE.log, or in `output` in the data directory. Only
+    /// the worker's user can read them, and a failed write never fails a job.
     #[arg(long, value_name = "DIR")]
     output_dir: Option<PathBuf>,
 

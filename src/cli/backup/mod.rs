@@ -45,8 +45,14 @@ pub struct BackupArgs {
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupVerb {
     /// Save and verify a backup of everything acknowledged so far (requires the admin role).
+    ///
+    /// The backup comes from a node in --addrs, preferably a follower. If that node fails, another
+    /// is tried, unless output has gone to stdout. A node whose disk is nearly full aborts the
+    /// backup.
     Save(SaveArgs),
     /// Check that a backup can be restored, and summarize its contents.
+    ///
+    /// This rebuilds the queue, so it needs as much memory as a node.
     Inspect {
         /// The backup.
         file: PathBuf,

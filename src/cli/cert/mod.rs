@@ -89,6 +89,10 @@ pub enum CertVerb {
     },
     /// Permanently revoke all client certificates with the given name, including future ones
     /// (requires cluster level 7).
+    ///
+    /// Names ignore case. You cannot revoke the certificate that you are using. `cert init`,
+    /// `reissue` and `rotate switch` name your certificate after your user. If you revoke that
+    /// name, install another certificate after each of these commands.
     Revoke(RevokeArgs),
     /// Replace the CA of a running cluster, in three steps.
     #[command(subcommand)]

@@ -53,6 +53,8 @@ pub enum RotateStep {
     /// Step 2: sign with the new CA from now on, and reissue the certificates in DIR.
     ///
     /// Exit code 5 if a node does not trust the new CA yet.
+    ///
+    /// Unused tickets are cancelled.
     Switch(CheckedStep),
     /// Step 3: remove the old CA from ca.crt.
     ///

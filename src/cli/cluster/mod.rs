@@ -70,6 +70,10 @@ pub enum ClusterVerb {
     /// Problems and warnings follow the table, each with its remedy. The exit code is 5 for any
     /// problem other than an unreachable node, such as a full or stalled disk or damaged data. If
     /// there is no leader, this shows one node's own view and exits with code 4.
+    ///
+    /// Expiring certificates are listed if you have the CA, and do not change the exit code. With
+    /// --json, each entry of "certificates" has node, state (valid, expiring or expired), expires,
+    /// ca_state and ca_expires.
     Status(StatusArgs),
     /// Print the leader's id; exit code 4 if there is none.
     Leader,
@@ -89,6 +93,9 @@ pub enum ClusterVerb {
     ///
     /// Running jobs that the stop would interrupt are listed on stderr. They do not change the exit
     /// code.
+    ///
+    /// The answer is yes if a majority of the voters remains that is up to date, has no problem and
+    /// is connected. A wrong MTU between followers is not detected.
     MayStop(MayStopArgs),
     /// Show the cluster's level: the set of features that all its nodes support.
     ///

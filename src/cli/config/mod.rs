@@ -28,7 +28,11 @@ A config file is TOML. Its keys are the long flags of `raftq node` or `raftq wor
   peers = [\"1=127.0.0.1:7101\"]
   data = \"/var/lib/raftq/data\"
 
-Precedence, highest first: flags, environment, file, defaults.
+Precedence, highest first: flags, environment, file, defaults. A flag replaces a whole list. Keys \
+may have - or _, and paths are relative to the working directory.
+
+Both subcommands use your permissions and environment, not the service's. With a ticket, `check` \
+does not test how the values combine. `show` hides tickets, command-env and backup-then.
 
 Examples:
   raftq config check raftq.toml

@@ -44,12 +44,17 @@ its program, unless its line is preceded by a comment such as `# name: backup`. 
 its source file, and `apply` changes and removes only the crons from that file.
 
 A comment such as `# options: --retries 3 --job-timeout 1h --unique sync` above a line sets all \
-options of that line's cron. The options are the same as for `cron add`. Without the comment, the \
-cron keeps its current options. `# options: none` removes them.
+options of that line's cron. The options are the same as for `cron add`, except --tz, --payload, \
+--env, --chdir and --stdin. Without the comment, the cron keeps its current options. `# options: \
+none` removes them.
 
 When you edit a line, `apply` updates its existing cron, and a paused cron stays paused. Sometimes \
 it is unclear which cron a line belongs to. If a pause, tag, queue or option depends on the \
 choice, `apply` changes nothing and asks you to add `# name:`.
+
+`import` adds the valid lines even if it rejects others, and then exits with 2. If a cron from \
+another source matches a line exactly, `apply` moves it to this source, so that the command does \
+not run twice.
 
 Examples:
   crontab -l | raftq cron import -

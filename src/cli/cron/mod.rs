@@ -51,14 +51,19 @@ field is a list of values and ranges: *, 7, 1-5, 8-18/2, */15, 22-6, mon-fri, ja
 0 or 7. L is the last day of the month, mon#1 is its first Monday, and friL is its last Friday. If \
 neither day field starts with *, the cron fires on days that match either field, as in cron(8).
 
-SPEC can also be @hourly, @daily, @weekly, @monthly, @yearly, or words such as 5pm, 'monday 8:30' \
-and 'every 5 min'. `@every 90s` repeats at an interval of at least 1s, counted from now.
+SPEC can also be @hourly, @daily or @midnight, @weekly, @monthly, @yearly or @annually, or words \
+such as 5pm, 'monday 8:30' and 'every 5 min'. `@every 90s` repeats at an interval of at least 1s, \
+counted from now.
 
 When clocks go forward, a slot in the skipped interval fires once, right after the change. When \
 clocks go back, a slot in the repeated interval fires only at its first occurrence, unless the \
 cron runs every hour.
 
 A slot (scheduled time) is missed if it could not fire for a minute or more; see --missed.
+
+If the cron stalls, the stdin of --on-failure starts with `Cron NAME has stalled`. A stall ends \
+when a job finishes, or is submitted after lost slots. If the --on-failure command itself fails or \
+cannot start, `cron list` says so.
 
 Adding an identical cron again changes nothing, so after exit code 6 (outcome unknown), repeat \
 the command. A different cron with the same name is rejected without --replace.";

@@ -77,6 +77,9 @@ pub struct DevArgs {
     port: Option<u16>,
 
     /// Run this command, and stop the node when the command exits.
+    ///
+    /// The command has raftq at the end of its PATH. The node keeps running until the command has
+    /// exited. If raftq dev gets SIGKILL, the node exits but the command does not.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }

@@ -52,7 +52,11 @@ Examples:
 The command runs in your current directory, which must exist on the worker, and with your \
 environment variables. Likely secrets are left out and named; pass one with --env NAME. Unless \
 stdin is a terminal, it is read to its end before the command starts. A signal or a closed pipe \
-cancels the job.
+cancels the job. After a signal, the command's last output is printed, unless you signal again.
+
+Without --retries, exit code 75 does not ask for a retry. The command never waits for its reader, \
+so output is lost if the reader falls behind by more than the worker's --output-keep. HOSTNAME, \
+shell functions and RAFTQ_ variables are not passed on.
 
 The exit code is the command's, or 128 plus the number of the signal that killed it. It is 124 \
 after a timeout, 126 if the command cannot start, and 127 if it does not exist. It is 125 if the \

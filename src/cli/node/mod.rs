@@ -140,11 +140,17 @@ pub struct NodeArgs {
     /// The directory contains ca.crt, node.crt and node.key from `raftq cert init`. The node
     /// reloads them when they change. Add --insecure to also accept plaintext until all nodes have
     /// certificates.
+    ///
+    /// If changed files are invalid, the node keeps the previous ones, and logs `certificate reload
+    /// failed`. A new ca.crt closes the connections that it no longer verifies.
     #[arg(long, value_name = "DIR")]
     pub tls: Option<PathBuf>,
 
     /// Run commands as this user, so that they cannot read the node's keys. The node must run as
     /// root, with CAP_CHOWN, CAP_KILL, CAP_SETGID and CAP_SETUID.
+    ///
+    /// In a user namespace, the user and its groups must be mapped. Commands inherit no
+    /// capabilities or descriptors.
     #[arg(long, value_name = "USER")]
     pub run_as: Option<User>,
 
@@ -157,6 +163,8 @@ pub struct NodeArgs {
     ///
     /// Use this wherever a proxy, a tunnel or a container port forwarder reaches the node. Tokens,
     /// certificates, DATA/raftq.sock and RAFTQ_LOCAL_AUTH=1 still work.
+    ///
+    /// This flag overrides `auth off`, and cannot be combined with --trust-local.
     #[arg(long, env = "RAFTQ_REQUIRE_TOKEN", value_parser = BoolishValueParser::new())]
     pub require_token: bool,
 

@@ -130,6 +130,10 @@ pub struct SubmitArgs {
     /// Submit jobs from a JSON file or stdin (-): one object per line, or an array.
     ///
     /// If any line is invalid, nothing is submitted. An empty batch is not an error.
+    ///
+    /// Trailing commas are ignored, and so are commas, code fences and # or // comments between
+    /// objects. A single value can stand for a list, and 3.0 or "3" for an integer. A key whose
+    /// value is null is ignored.
     #[arg(long, value_name = "FILE|-")]
     pub batch: Option<PathBuf>,
 
@@ -143,6 +147,14 @@ pub struct SubmitArgs {
     /// --payload. If the payload is JSON, such as '{"to":"{email}"}', cells are escaped. With
     /// --queue and neither a command nor --payload, each row becomes a payload: a JSON object of
     /// its cells.
+    ///
+    /// An empty {name?} omits that --group, --queue, --tag, --slots or --need. {file_name} also
+    /// matches the column `File Name`. A line break in a quoted cell becomes LF.
+    ///
+    /// The header is the first row that has every column that the placeholders name; up to 10
+    /// shorter title rows above it are skipped. Cells are trimmed if the header has spaces after
+    /// its separators. Empty rows are skipped, and a row with the wrong number of cells is
+    /// rejected.
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "id"])]
     pub csv: Option<PathBuf>,
 
@@ -173,6 +185,9 @@ pub struct SubmitArgs {
     ///
     /// The exit code is 1 if that job is running or other jobs are waiting for it. In a batch, this
     /// flag applies to the lines that have a unique key.
+    ///
+    /// The new job has its own id, and joins the end of the queue. A job that has completed or
+    /// belongs to a batch cannot be replaced.
     #[arg(long)]
     pub replace: bool,
 

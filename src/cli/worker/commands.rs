@@ -94,6 +94,9 @@ pub(super) struct CommandFlags {
     pub(super) commands: bool,
 
     /// Run only jobs that ask for one of this worker's tags or resources.
+    ///
+    /// A job with --need mem qualifies if the worker declares mem. A job with only --slots does
+    /// not.
     #[arg(long)]
     pub(super) dedicated: bool,
 
