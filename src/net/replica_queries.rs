@@ -56,7 +56,7 @@ pub async fn look<T: Send + 'static>(
 }
 
 /// Waits for a permit to read an image, then runs `work` on a blocking thread.
-async fn run_with_permit<T: Send + 'static>(
+pub(super) async fn run_with_permit<T: Send + 'static>(
     images: &Images,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
@@ -85,7 +85,7 @@ async fn image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusa
     }
 }
 
-async fn local_view(ctx: &Ctx) -> Result<Box<Look>, Refusal> {
+pub(super) async fn local_view(ctx: &Ctx) -> Result<Box<Look>, Refusal> {
     match answer(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
         Answer::Look(look) => Ok(look),
         Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => Err(unexpected_reply()),

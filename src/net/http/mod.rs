@@ -262,7 +262,9 @@ async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> 
             Ok(()) => {
                 let is_prometheus =
                     request.headers().contains_key("x-prometheus-scrape-timeout-seconds");
-                let all = metrics(shared, true) + &on_scrape::render(ctx, is_prometheus).await;
+                let may_read_jobs = authorize_reader(admitted).is_ok();
+                let scraper = on_scrape::Scraper { is_prometheus, may_read_jobs };
+                let all = metrics(shared, true) + &on_scrape::render(ctx, scraper).await;
                 let mut page = text(StatusCode::OK, all);
                 let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
                 page.headers_mut().insert(CONTENT_TYPE, kind);
@@ -303,6 +305,10 @@ fn authorize_metrics(shared: &Shared, admitted: &Admitted) -> Result<(), Refusal
     if shared.auth.shows_metrics() {
         return Ok(());
     }
+    authorize_reader(admitted)
+}
+
+fn authorize_reader(admitted: &Admitted) -> Result<(), Refusal> {
     rights::check(admitted.0.as_ref().map_err(Clone::clone)?, &Message::ListWorkers)
 }
 

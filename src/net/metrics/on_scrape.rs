@@ -29,7 +29,14 @@ const QUEUES_MAX: usize = 100;
 /// Maximum number of crons in one metric. The crons with the worst values are reported.
 const CRONS_MAX: usize = 100;
 
-pub(in crate::net) async fn render(ctx: &Ctx, is_prometheus: bool) -> String {
+#[derive(Clone, Copy, Debug)]
+pub(in crate::net) struct Scraper {
+    pub(in crate::net) is_prometheus: bool,
+    /// Task names are job metadata, which `--open-metrics` does not reveal.
+    pub(in crate::net) may_read_jobs: bool,
+}
+
+pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let view = ctx.shared.view.load();
     let mut page = Page::default();
     page.flag(
@@ -57,27 +64,30 @@ pub(in crate::net) async fn render(ctx: &Ctx, is_prometheus: bool) -> String {
     if let Ok(Reply::Health { findings: found, .. }) = own {
         findings(&found, &mut page);
     }
-    let (now, leads) = ((ctx.shared.wall)(), view.leads);
-    let looked = replica_queries::look(ctx, move |look| {
-        let mut page = Page::default();
-        // Only the leader reports members, because no other node is in contact with all of them.
-        // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue
-        // once.
-        if leads && look.cluster.from_leader {
-            members(&look.cluster, &mut page);
-            queues(&look.machine, now, &mut page);
-            crons(&look.machine, &mut page);
-            let help = "Attempts whose worker is out of contact, and whose lease has not expired.";
-            page.count("attempts_detached", help, look.machine.leases().detached_count());
-        }
-        (page.text, look.rates.totals().clone())
-    });
-    if let Ok(Ok((more, totals))) = timeout(QUERY_TIMEOUT, looked).await {
-        page.text += &more;
-        // This is outside the timeout, which could discard the only zero sample of a new series.
-        job_totals::render(&totals, is_prometheus.then(ctx.shared.clock), &mut page);
+    let look = timeout(QUERY_TIMEOUT, replica_queries::local_view(ctx)).await;
+    let Ok(Ok(look)) = look else { return page.text };
+    if scraper.may_read_jobs {
+        let scraped_at = scraper.is_prometheus.then(ctx.shared.clock);
+        job_totals::render(look.rates.totals(), scraped_at, &mut page);
     }
-    page.text
+    // Only the leader reports members, because no other node is in contact with all of them.
+    // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue
+    // once.
+    if !view.leads || !look.cluster.from_leader {
+        return page.text;
+    }
+    let now = (ctx.shared.wall)();
+    let looked = replica_queries::run_with_permit(&ctx.images.lists, move || {
+        let mut page = Page::default();
+        members(&look.cluster, &mut page);
+        queues(&look.machine, now, &mut page);
+        crons(&look.machine, &mut page);
+        let help = "Attempts whose worker is out of contact, and whose lease has not expired.";
+        page.count("attempts_detached", help, look.machine.leases().detached_count());
+        page.text
+    });
+    let more = timeout(QUERY_TIMEOUT, looked).await.ok().and_then(Result::ok);
+    page.text + &more.unwrap_or_default()
 }
 
 /// Complements `raftq_certificate_expires_seconds`. All values are 0 without TLS.

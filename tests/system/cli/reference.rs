@@ -24,6 +24,9 @@ const JOB_METRICS: &str = "\
 - `rate()` ignores the value with which a series appears, so a new series is 0 in its first scrape
   by Prometheus, and its first jobs show one scrape later. If several servers scrape a node, only
   one sees that 0. Requests without `X-Prometheus-Scrape-Timeout-Seconds` get the current values.
+- If the response with that 0 is lost, `rate()` misses the first jobs. A crash before the next
+  scrape loses up to two scrape intervals of the new series.
+- `--open-metrics` does not cover these metrics: they need the right to read all jobs.
 ";
 
 fn assert_current(name: &str, page: &str) {
