@@ -210,11 +210,20 @@ groups:
           summary: "Jobs of the queue {{ $labels.queue }} wait for over 15 minutes."
           description: raftq why ID says what for.
 
-      # At least three jobs of a task, and over 5% of them, have failed within 15 minutes.
+      # At least three jobs of a task, and over 5% of them, have failed within 15 minutes or an hour.
+      # The last branch applies the rule to a whole queue, for failures spread over many tasks.
       - alert: RaftqJobsFail
         expr: >
           (sum by (job, queue, task) (increase(raftq_jobs_finished_total{status="failed"}[15m])) >= 3)
           / sum by (job, queue, task) (increase(raftq_jobs_finished_total{status!="cancelled"}[15m]))
+          > 0.05
+          or
+          (sum by (job, queue, task) (increase(raftq_jobs_finished_total{status="failed"}[1h])) >= 3)
+          / sum by (job, queue, task) (increase(raftq_jobs_finished_total{status!="cancelled"}[1h]))
+          > 0.05
+          or on (job, queue)
+          (sum by (job, queue) (increase(raftq_jobs_finished_total{status="failed"}[1h])) >= 3)
+          / sum by (job, queue) (increase(raftq_jobs_finished_total{status!="cancelled"}[1h]))
           > 0.05
         for: 1m
         labels: {severity: warning}

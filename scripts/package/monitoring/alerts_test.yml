@@ -337,7 +337,21 @@ tests:
             exp_annotations:
               summary: 6% of the charge jobs in the queue pay fail.
               description: See raftq dead list.
-      - {alertname: RaftqJobsFail, eval_time: 37m, exp_alerts: []}
+      - {alertname: RaftqJobsFail, eval_time: 82m, exp_alerts: []}
+
+  # A rare task that always fails in a busy queue, and single failures of many tasks.
+  - name: RaftqJobsFail
+    interval: 1m
+    input_series:
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",queue="busy",task="rare",status="failed"}', values: 0x9 1x9 2x9 3x9}
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",queue="busy",task="frequent",status="completed"}', values: 0+100x40}
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",queue="spread",task="a",status="failed"}', values: 0x9 1x30}
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",queue="spread",task="b",status="failed"}', values: 0x9 1x30}
+      - {series: 'raftq_jobs_finished_total{job="raftq-bad",queue="spread",task="c",status="failed"}', values: 0x9 1x30}
+    promql_expr_test:
+      - expr: count by (queue, task) (ALERTS{alertname="RaftqJobsFail",alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{queue="busy",task="rare"}', value: 1}, {labels: '{queue="spread"}', value: 1}]
 
   - name: RaftqCronFails
     interval: 1m
