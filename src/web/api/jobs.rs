@@ -122,11 +122,21 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     if let Some(wait) = wait {
         wait_for(&call, id, wait).await?;
     }
+    let is_minimal = prefers_minimal(&call);
     Read::new(&call.ctx, consistency, move |machine| {
         visible_job(machine, id, Some(&*call.pass))?;
-        Ok(JobShape::of_record(&job_record(machine, id)?))
+        let mut job = JobShape::of_record(&job_record(machine, id)?);
+        if is_minimal {
+            job.minimize();
+        }
+        Ok(job)
     })
     .await
+}
+
+/// Unlike a parameter, this header (RFC 7240) is ignored by older nodes.
+pub(super) fn prefers_minimal(call: &Call) -> bool {
+    call.headers.get_all("prefer").iter().any(|value| value == "raftq-result")
 }
 
 /// Waits up to `wait` for a job to finish.

@@ -11,6 +11,7 @@ use crate::format::schema;
 use crate::net::replica_queries;
 use crate::types::JobId;
 use crate::web::api::batch::{bounded, parse_ids};
+use crate::web::api::jobs::prefers_minimal;
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_wait_ms};
 use crate::web::response::misplaced;
@@ -79,6 +80,9 @@ pub(super) async fn post(call: Call, body: WaitBody) -> Result<Json<Waited>, Ref
             Ok(_) => {}
             Err(refusal) => waited.errors.push(ErrorShape::new(id, refusal)),
         }
+    }
+    if prefers_minimal(&call) {
+        waited.jobs.iter_mut().for_each(JobShape::minimize);
     }
     Ok(Json::new(&waited))
 }
