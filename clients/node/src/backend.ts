@@ -141,7 +141,8 @@ export interface Backend {
   submit(jobs: NewJob[]): Promise<Accepted[]>;
   openBatch(callback: NewJob): Promise<Accepted>;
   closeBatch(id: string): Promise<void>;
-  get(id: string, signal?: AbortSignal): Promise<StoredJob>;
+  /** With `isMinimal`, as in `wait`, a completed job may lack its logs. */
+  get(id: string, signal?: AbortSignal, isMinimal?: boolean): Promise<StoredJob>;
   /** Returns the job once it has finished, or nothing after the timeout. */
   wait(id: string, timeoutMs: number, signal: AbortSignal): Promise<StoredJob | undefined>;
   /** Lists the members of a batch oldest first, and other jobs newest first. */

@@ -53,6 +53,10 @@ export class Job<R = unknown> {
   /**
    * Waits for the job, through all of its retries, and returns its result.
    *
+   * With more than 32 waiting calls, a result can arrive about 0.2 s late, and later with more than
+   * 4,000. After an outage of `requestTimeout`, to which a frozen node can add 10 s, the call
+   * throws a `RaftqError`, and can be repeated.
+   *
    * @throws {JobFailed} if the job failed or was cancelled. In a flow, `cause` is the failed job.
    * @throws {ResultTimeout} after `timeout`. By default there is no limit.
    */
@@ -174,8 +178,8 @@ export class Job<R = unknown> {
     return reasons.filter((reason) => reason === null).length;
   }
 
-  async #get(signal?: AbortSignal): Promise<StoredJob> {
-    const job = await this.#backend.get(this.id, signal);
+  async #get(signal?: AbortSignal, isMinimal = false): Promise<StoredJob> {
+    const job = await this.#backend.get(this.id, signal, isMinimal);
     if (this.#task === undefined || job.info.task === this.#task) return job;
     throw new RaftqError('NOT_FOUND', `job ${this.id} is not a job of task ${this.#task}`);
   }
@@ -185,7 +189,7 @@ export class Job<R = unknown> {
   }
 
   async #finished(deadline: number, signal: AbortSignal): Promise<StoredJob | undefined> {
-    const job = this.#task === undefined ? undefined : await this.#get(signal);
+    const job = this.#task === undefined ? undefined : await this.#get(signal, true);
     if (job && isFinished(job.info.status)) return job;
     return this.#backend.wait(this.id, Math.max(0, deadline - performance.now()), signal);
   }

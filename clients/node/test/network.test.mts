@@ -81,8 +81,18 @@ test('a large result crosses 1 Mbit/s once in each direction', async (t) => {
   const job = await fill.submit(420_000);
   await new App({ addrs: node }).job(job.id).result();
   assert.equal((await job.result()).length, 420_000);
-  // A job's JSON has the result under two keys.
-  assert.ok(link.bytes < 3.5 * 420_000, `${link.bytes} bytes`);
+  assert.ok(link.bytes < 2.5 * 420_000, `${link.bytes} bytes`);
+});
+
+test('a large argument crosses 1 Mbit/s once, and does not return with the result', async (t) => {
+  const link = await startLink(t, 125);
+  const worker = new App({ addrs: node, logger: quiet });
+  worker.task('measure', { queue: 'large' }, (text: string) => text.length);
+  work(t, worker);
+  const app = new App({ addrs: link.address });
+  const measure = app.declare<string, number>('measure', { queue: 'large' });
+  assert.equal(await (await measure.submit('x'.repeat(420_000))).result(), 420_000);
+  assert.ok(link.bytes < 1.5 * 420_000, `${link.bytes} bytes`);
 });
 
 for (const fault of ['a frozen node', 'a NAT restart']) {

@@ -92,8 +92,8 @@ export class HttpBackend implements Backend {
     await this.#transport.request('POST', `batches/${id}:close`, { body: {} });
   }
 
-  async get(id: string, signal?: AbortSignal): Promise<StoredJob> {
-    return stored(await this.#transport.request('GET', `jobs/${id}`, { signal }));
+  async get(id: string, signal?: AbortSignal, isMinimal = false): Promise<StoredJob> {
+    return stored(await this.#transport.request('GET', `jobs/${id}`, { signal, isMinimal }));
   }
 
   wait(id: string, timeoutMs: number, signal: AbortSignal): Promise<StoredJob | undefined> {

@@ -51,6 +51,8 @@ export interface RequestOptions {
   isRead?: boolean;
   /** The response can be large, so its transfer may outlast the request's timeout. */
   isLarge?: boolean;
+  /** The response may omit a job's payload, and its `output` if the job has completed. */
+  isMinimal?: boolean;
   /** Each try gets the time that so many bytes take on a slow link, unless the node is silent. */
   uploadBytes?: number;
   /** A POST without a `signal` that is repeated all the time, and may use a `DirectConnection`. */
@@ -68,6 +70,7 @@ interface Message {
   encodeBody: () => Buffer | undefined;
   signal: AbortSignal | undefined;
   isRead: boolean;
+  isMinimal: boolean;
   /** The part of each try's time that is for a long upload, or 0. */
   uploadMs: number;
   /** A healthy node responds at once, as to a heartbeat. */
@@ -225,7 +228,7 @@ export class Transport {
     const waitMs = (options.waitMs ?? 0) + slowMs;
     const deadline = performance.now() + timeoutMs + waitMs;
     const { body, isRead = method === 'GET', onUnknown } = options;
-    const { isLarge = false } = options;
+    const { isLarge = false, isMinimal = false } = options;
     const uploadMs = slowMs >= LONG_UPLOAD_MS ? slowMs : 0;
     const isFrequent = options.isFrequent === true && uploadMs === 0;
     const isProbe = isUrgent === true && waitMs === 0;
@@ -233,7 +236,7 @@ export class Transport {
     const transferEnd = isLarge ? Infinity : deadline;
     const message = {
       method, path, encodeBody, signal, isRead, uploadMs, isProbe, transferEnd, isFrequent,
-      onUnknown,
+      isMinimal, onUnknown,
     };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
@@ -341,9 +344,11 @@ export class Transport {
   #exchange(
     address: Address,
     token: string | undefined,
-    { method, path, encodeBody, signal, uploadMs, isProbe, transferEnd, isFrequent }: Message,
+    message: Message,
     timeoutMs: number,
   ): Promise<Exchange> {
+    const { method, path, encodeBody, signal, uploadMs, isProbe, transferEnd, isFrequent } =
+      message;
     const { host, port, prefix } = address;
     return new Promise((resolve) => {
       const body = encodeBody();
@@ -386,6 +391,19 @@ export class Transport {
         timer = setTimeout(expire, Math.max(1, shortEnd - performance.now()));
       };
       if (uploadMs > 0) this.#uploads.set(shorten, address);
+      if (message.isMinimal) request.setHeader('prefer', 'raftq-result');
+      // Any other large body gets time for a slow link once the node has shown that this connection
+      // works. The body does not wait for that, and time remains for a try at another node.
+      const slowMs = (body?.length ?? 0) / SLOW_BYTES_PER_MS;
+      const extraMs = Math.min(slowMs, transferEnd - RESPONSE_MS - shortEnd);
+      if (uploadMs === 0 && extraMs >= LONG_UPLOAD_MS && prefix === undefined) {
+        request.setHeader('expect', '100-continue').once('continue', () => {
+          if (state.isSettled) return;
+          clearTimeout(probe);
+          clearTimeout(timer);
+          timer = setTimeout(expire, Math.max(1, shortEnd + extraMs - performance.now()));
+        });
+      }
       signal?.addEventListener('abort', abort);
       request.on('error', fail);
       // The agent hands over only connected sockets.

@@ -137,13 +137,13 @@ export class Waiters {
     const wait = `${waitMs}ms`;
     if (first && waiters.length === 1) {
       const path = waitMs > 0 ? `jobs/${first.id}?wait=${wait}` : `jobs/${first.id}`;
-      const options = { waitMs, signal: first.signal };
+      const options = { waitMs, isMinimal: true, signal: first.signal };
       const job = await this.#transport.request<JobBody>('GET', path, options);
       return isFinished(job.status) ? outcomes.set(first.id, stored(job)) : outcomes;
     }
     try {
       const body = { ids: [...new Set(waiters.map((waiter) => waiter.id))], wait };
-      const options = { body, waitMs, isRead: true };
+      const options = { body, waitMs, isRead: true, isMinimal: true };
       const { jobs, errors } = await this.#transport.request<Waited>('POST', 'jobs:wait', options);
       for (const job of jobs) outcomes.set(job.id, stored(job));
       for (const { id, code, error } of errors) outcomes.set(id, new RaftqError(code, error));

@@ -500,7 +500,7 @@ export class Protocol {
       const wait = `${RESERVE_WAIT_MS}ms`;
       const max = this.#settings.slots;
       const body = { incarnation, after: session.after, max, wait, draining: this.#isDraining() };
-      const options = { waitMs: RESERVE_WAIT_MS, timeoutMs: GIVE_UP_MS };
+      const options = { waitMs: RESERVE_WAIT_MS, timeoutMs: GIVE_UP_MS, isLarge: true };
       const response = await this.#call<Reserved>('reserve', body, options);
       this.#checkLeases();
       if (response instanceof RaftqError) {
