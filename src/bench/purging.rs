@@ -2,17 +2,58 @@
 //! benchmark's jobs would otherwise evict other results.
 
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crate::bench::load::Gate;
 use crate::client::blocking::Client;
 use crate::types::JobId;
-use crate::wire::message::Code;
+use crate::wire::message::{Code, WAIT_JOBS_MAX};
 
 /// Interval between sweeps. After one interval, the worker has probably reported a finished job.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
+
+/// This many finished jobs start a sweep early. The sweeper checks several times per interval.
+const SWEEP_JOBS: usize = 750;
+const CHECKS_PER_SWEEP: u32 = 10;
+
+/// Submits pause while this many started jobs are not purged, however fast the cluster is.
+const UNPURGED_MAX: u64 = 4000;
+
+/// Opens a gate as jobs start, unless purging has fallen behind.
+#[derive(Debug)]
+pub(crate) struct Backpressure {
+    pub(crate) gate: Arc<Gate>,
+    started: AtomicU64,
+    purged: AtomicU64,
+}
+
+impl Backpressure {
+    pub(crate) fn new(unstarted_max: u64) -> Self {
+        let gate = Gate { jobs_max: unstarted_max, begun: 0.into(), done: 0.into() };
+        Self { gate: Arc::new(gate), started: 0.into(), purged: 0.into() }
+    }
+
+    pub(crate) fn started(&self) -> u64 {
+        self.started.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn count_start(&self) {
+        self.add(&self.started, 1);
+    }
+
+    pub(crate) fn count_purged(&self, jobs: usize) {
+        self.add(&self.purged, jobs as u64);
+    }
+
+    fn add(&self, counter: &AtomicU64, jobs: u64) {
+        counter.fetch_add(jobs, Ordering::SeqCst);
+        let done = self.started().min(self.purged.load(Ordering::SeqCst) + UNPURGED_MAX);
+        self.gate.done.fetch_max(done, Ordering::Relaxed);
+    }
+}
 
 /// Jobs that workers have finished. Clones share the list. The benchmark limits the length of this
 /// list.
@@ -38,13 +79,27 @@ pub struct Sweeper {
 
 impl Sweeper {
     pub fn start(client: Client, ended: Ended) -> Result<Self, String> {
+        Self::start_counting(client, ended, |_| {})
+    }
+
+    /// Calls `count` with the number of jobs that each sweep has dealt with.
+    pub(crate) fn start_counting(
+        client: Client,
+        ended: Ended,
+        count: impl Fn(usize) + Send + 'static,
+    ) -> Result<Self, String> {
         let halt = Arc::new(AtomicBool::new(false));
         let halted = Arc::clone(&halt);
         let run = move || {
             let mut former = Vec::new();
             while !halted.load(Ordering::Relaxed) {
-                thread::sleep(SWEEP_EVERY);
-                let later = sweep(&client, &former);
+                for _ in (0..CHECKS_PER_SWEEP).take_while(|_| ended.lock().len() < SWEEP_JOBS) {
+                    thread::sleep(SWEEP_EVERY / CHECKS_PER_SWEEP);
+                }
+                // A longer list would be a bulk operation, which takes many log entries.
+                let parts = former.chunks(WAIT_JOBS_MAX);
+                let later: Vec<_> = parts.flat_map(|ids| sweep(&client, ids)).collect();
+                count(former.len() - later.len());
                 former = mem::take(&mut *ended.lock());
                 former.extend(later);
             }
@@ -84,5 +139,22 @@ fn sweep(client: &Client, ids: &[JobId]) -> Vec<JobId> {
             log::debug!("{} finished jobs will be purged later: {error}", ids.len());
             Vec::new()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gate_waits_for_purges() {
+        let pressure = Backpressure::new(1);
+        let done = || pressure.gate.done.load(Ordering::Relaxed);
+        (0..UNPURGED_MAX + 10).for_each(|_| pressure.count_start());
+        assert_eq!(done(), UNPURGED_MAX);
+        pressure.count_purged(4);
+        assert_eq!(done(), UNPURGED_MAX + 4);
+        pressure.count_purged(100);
+        assert_eq!(done(), pressure.started());
     }
 }

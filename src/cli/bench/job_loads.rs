@@ -1,7 +1,7 @@
 //! `bench cycle`, `latency` and `failover`.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -13,9 +13,9 @@ use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
 use crate::bench::cpu_usage::Servers;
-use crate::bench::load::{self, Gate, Window, latencies, nanos};
+use crate::bench::load::{self, Window, latencies, nanos};
 use crate::bench::local_cluster::Own;
-use crate::bench::purging::{Ended, Sweeper};
+use crate::bench::purging::{Backpressure, Ended, Sweeper};
 use crate::bench::stop::Stop;
 use crate::bench::submits::{self, QUEUE, Submits};
 use crate::cli::bench::cleanup::Run;
@@ -136,12 +136,14 @@ impl Workers {
         addrs: &[String],
         count: u16,
         slots: u32,
+        count_purged: impl Fn(usize) + Send + 'static,
         handle: impl Fn(Bytes) + Clone + Send + Sync + 'static,
     ) -> Result<Self, Failure> {
         let builder = credentials::client()?.seeds(addrs.iter().cloned());
         let client = builder.clone().build().map(Client::from).map_err(failed)?;
         let ended = Ended::default();
-        let sweeper = Sweeper::start(client, ended.clone()).map_err(failed)?;
+        let sweeper =
+            Sweeper::start_counting(client, ended.clone(), count_purged).map_err(failed)?;
         let (mut stops, mut threads) = (Vec::new(), Vec::new());
         for _ in 0..count {
             let client = builder.clone().build().map_err(failed)?;
@@ -199,15 +201,13 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
     let leader = leader.ok_or_else(|| failed("the cluster has no leader at the moment"))?;
     let addrs: Vec<String> = status.nodes.iter().map(|node| node.addr.clone()).collect();
     let servers = Servers::at(&addrs);
-    let gate = Arc::new(Gate {
-        jobs_max: args.in_flight.into(),
-        begun: AtomicU64::new(0),
-        done: AtomicU64::new(0),
-    });
-    let done = Arc::clone(&gate);
-    let workers = Workers::start(&addrs, args.workers, args.slots, move |_payload| {
-        done.done.fetch_add(1, Ordering::Relaxed);
-    })?;
+    let pressure = Arc::new(Backpressure::new(args.in_flight.into()));
+    let (of_sweeper, of_workers) = (Arc::clone(&pressure), Arc::clone(&pressure));
+    let count_purged = move |jobs| of_sweeper.count_purged(jobs);
+    let workers =
+        Workers::start(&addrs, args.workers, args.slots, count_purged, move |_payload| {
+            of_workers.count_start();
+        })?;
     let access = credentials::access()?;
     narrate(&format!("cycle: {} s with {} workers", args.secs, args.workers));
     let places = 64;
@@ -220,12 +220,11 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
         .map_err(failed)?;
     let window = Window { warm_up: load::seconds(2), time: load::seconds(args.secs) };
     let mut marks = Vec::new();
-    let ran = load::run(lines, window, Some(&gate), &run.stop, || {
+    let ran = load::run(lines, window, Some(&pressure.gate), &run.stop, || {
         // Jobs finish immediately, so the start rate equals the completion rate.
-        let done = gate.done.load(Ordering::Relaxed);
-        marks.push((servers.read(), done));
+        marks.push((servers.read(), pressure.started()));
     });
-    let done = || gate.done.load(Ordering::Relaxed);
+    let done = || pressure.started();
     // Let the workers finish first, so that fewer jobs have to be cancelled.
     let since = monotonic();
     while done() < run.traces.jobs_count() && monotonic().saturating_sub(since) < SETTLING_MAX {
@@ -330,7 +329,7 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
     let addrs: Vec<String> = session.status()?.nodes.iter().map(|node| node.addr.clone()).collect();
     let delivered = Arc::new(Mutex::new(latencies()));
     let arrived = Arc::clone(&delivered);
-    let workers = Workers::start(&addrs, args.workers, 64, move |payload| {
+    let workers = Workers::start(&addrs, args.workers, 64, drop, move |payload| {
         let due = payload.get(..8).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
         if let Some(due) = due.filter(|due| *due > 0) {
             let took = monotonic().saturating_sub(Duration::from_nanos(due));
