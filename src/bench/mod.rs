@@ -12,5 +12,6 @@ pub mod plot;
 pub mod purging;
 pub mod stop;
 pub mod submits;
+pub(crate) mod workloads;
 
 pub use crate::compat::bench::*;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
+use crate::bench::workloads::Workload;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
 use crate::clock;
@@ -102,6 +103,10 @@ pub(super) struct SimOptions {
     /// Run a fixed workload of raftq's own tests.
     #[arg(long, value_name = "NAME", hide = true)]
     trial: Option<String>,
+
+    /// Run a workload of scripts/bench/instructions.sh, and print its size.
+    #[arg(long, value_name = "NAME", hide = true)]
+    workload: Option<Workload>,
 }
 
 impl SimArgs {
@@ -168,10 +173,15 @@ fn install_panic_hook() {
 }
 
 pub(super) fn execute(
-    SimOptions { args, trial }: &SimOptions,
+    SimOptions { args, trial, workload }: &SimOptions,
     json: bool,
     out: &mut Out,
 ) -> Outcome {
+    if let Some(workload) = workload {
+        out.line(&workload.run().to_string())?;
+        out.flush()?;
+        return Ok(Exit::Ok);
+    }
     let Some(name) = trial else { return run(args, json, out) };
     trials::run(name, args.seed, args.minutes)
         .ok_or_else(|| Failure::usage(format!("unknown trial {name}")))?

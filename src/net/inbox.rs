@@ -105,6 +105,13 @@ pub struct Back {
     pub direct: Option<Arc<dyn FastPath>>,
 }
 
+impl Back {
+    /// Returns paths that lead to no session.
+    pub(crate) fn closed() -> Self {
+        Self { session: channel::bounded(1).0, direct: None }
+    }
+}
+
 /// Writes responses directly, bypassing the session.
 pub trait FastPath: Debug + Send + Sync {
     /// Writes one connection's responses without blocking. Returns `true` if all were written, and
