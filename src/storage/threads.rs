@@ -9,7 +9,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, TrySendError, bounded};
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
 use crate::queue::payload_store::InEntry;
 use crate::raft::effects::{Persist, ReadLog};
@@ -26,6 +26,7 @@ use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_in};
 use crate::storage::recover::{Recovery, open_log, resume};
 use crate::storage::snapshot::{SnapshotError, Snapshots, Source};
 use crate::tasks::Pool;
+use crate::tasks::channel::{self, RecvTimeoutError, TryRecvError};
 use crate::types::{DirId, Index, NodeId, Term};
 
 /// The log thread's queue holds one batch and a few release requests. If the queue is full, the
@@ -180,7 +181,7 @@ pub type InlineHandler = Box<dyn Fn(Event) -> Option<Event> + Send>;
 /// The Raft thread's handle. Every method queues a task and returns immediately.
 #[derive(Debug)]
 pub struct Storage<D: Disk = Directory> {
-    log: Sender<LogTask<D>>,
+    log: channel::Sender<LogTask<D>>,
     reads: Sender<Read>,
     images: Sender<SnapshotTask>,
     events: Events,
@@ -326,7 +327,7 @@ impl Drop for ThreadGuard {
 }
 
 fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>> {
-    let (log, log_tasks) = bounded(LOG_WAITING_MAX);
+    let (log, log_tasks) = channel::bounded(LOG_WAITING_MAX);
     let (reads, read_tasks) = bounded(READS_WAITING_MAX);
     let (images, image_tasks) = bounded(SNAPSHOTS_WAITING_MAX);
     let (shared, salt) = (parts.log.shared(), parts.salt);
@@ -559,7 +560,7 @@ struct LogThread<D: Disk> {
     keeper: Keeper<D>,
     background: Background<D::File>,
     snapshots: Sender<SnapshotTask>,
-    tasks: Receiver<LogTask<D>>,
+    tasks: channel::Receiver<LogTask<D>>,
     stats: Arc<Stats>,
     life: ThreadGuard,
     watch: Option<Box<dyn Watch<D>>>,

@@ -3,6 +3,8 @@
 //! async-std compiles its whole task machinery again for each type of future or closure. These
 //! functions pass it trait objects instead, which costs one or two allocations per task.
 
+#[cfg(feature = "server")]
+pub(crate) mod channel;
 mod pool;
 
 use std::pin::{Pin, pin};

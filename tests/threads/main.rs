@@ -35,8 +35,12 @@ mod wire {
     }
 }
 
-/// Stands in for the private thread pool, which `storage` only declares.
+/// Stands in for the private channel, and for the thread pool, which `storage` only declares.
 mod tasks {
+    pub(crate) mod channel {
+        pub(crate) use crate::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
+    }
+
     type Start = fn(&str, Box<dyn FnOnce() + Send>) -> std::io::Result<()>;
 
     pub(crate) struct Pool;
