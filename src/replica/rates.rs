@@ -183,6 +183,8 @@ impl Series {
 #[derive(Clone, Debug, Default)]
 pub struct Rates {
     all: Arc<Series>,
+    /// No series can be replaced before this time.
+    next_eviction: Millis,
     queues: BTreeMap<QueueName, Arc<Series>>,
     tasks: TaskRates,
     totals: TaskTotals,
@@ -260,9 +262,13 @@ impl Rates {
     fn series(&mut self, queue: &QueueName, now: Millis) -> Option<&mut Series> {
         if !self.queues.contains_key(queue) {
             if self.queues.len() >= QUEUES_MAX {
+                if now < self.next_eviction {
+                    return None;
+                }
                 let quietest = self.queues.iter().min_by_key(|(_, series)| series.last);
                 let (name, series) = quietest?;
-                if now.since(series.last) < IDLE_MS {
+                self.next_eviction = Millis(series.last.0.saturating_add(IDLE_MS));
+                if now < self.next_eviction {
                     return None;
                 }
                 let name = name.clone();
