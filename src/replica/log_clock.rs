@@ -1,7 +1,5 @@
 //! The clock that timestamps log entries, which tolerates wrong wall clocks.
 
-use std::collections::BTreeMap;
-
 use crate::raft::quorum::majority;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Millis, NodeId, TICK_MS, Ticks};
@@ -31,8 +29,8 @@ pub struct LogClock {
     at: Ticks,
     /// The half millisecond that is left over from running at half speed.
     half: u64,
-    /// Each peer's wall clock, and when it was read.
-    readings: BTreeMap<NodeId, (Millis, Ticks)>,
+    /// Each peer's wall clock, and when it was read, in the order of the ids.
+    readings: Vec<(NodeId, (Millis, Ticks))>,
     offset: Offset,
     /// A log time that the wall clocks confirmed. Without one, this process cannot tell downtime
     /// from a step, and assumes downtime.
@@ -57,7 +55,7 @@ impl LogClock {
             stamp,
             at: now,
             half: 0,
-            readings: BTreeMap::new(),
+            readings: Vec::new(),
             offset: Offset::Unsupported,
             anchor: None,
             has_skipped_downtime: false,
@@ -66,7 +64,11 @@ impl LogClock {
 
     /// Records a peer's wall clock.
     pub fn read(&mut self, peer: NodeId, wall: Millis, now: Ticks) {
-        self.readings.insert(peer, (wall, now));
+        let at = self.readings.iter().take_while(|(id, _)| *id < peer).count();
+        match self.readings.get_mut(at).filter(|(id, _)| *id == peer) {
+            Some((_, reading)) => *reading = (wall, now),
+            None => self.readings.insert(at, (peer, (wall, now))),
+        }
     }
 
     /// Records a timestamp from the log.
@@ -134,7 +136,7 @@ impl LogClock {
 
     /// Returns a peer's wall clock, if it was read recently.
     pub(super) fn reading(&self, peer: NodeId, now: Ticks) -> Option<Millis> {
-        let reading = self.readings.get(&peer)?;
+        let (_, reading) = self.readings.iter().find(|(id, _)| *id == peer)?;
         (now.0.saturating_sub(reading.1.0) <= READING_AGE_MAX).then(|| running(*reading, now))
     }
 
@@ -189,13 +191,14 @@ impl LogClock {
         now: Ticks,
         voters: usize,
     ) -> Option<([Millis; VOTERS_MAX], usize)> {
-        let read =
-            self.readings.values().filter(|it| now.0.saturating_sub(it.1.0) <= READING_AGE_MAX);
-        let (mut clocks, mut count) = ([Millis(0); VOTERS_MAX], 0);
-        let all = std::iter::once(wall).chain(read.map(|it| running(*it, now)));
-        for (place, clock) in clocks.iter_mut().zip(all) {
-            *place = clock;
-            count += 1;
+        let (mut clocks, mut count) = ([wall; VOTERS_MAX], 1);
+        for &(_, (shown, at)) in &self.readings {
+            if now.0.saturating_sub(at.0) <= READING_AGE_MAX
+                && let Some(place) = clocks.get_mut(count)
+            {
+                *place = running((shown, at), now);
+                count += 1;
+            }
         }
         clocks.get_mut(..count)?.sort_unstable();
         (count >= majority(voters)).then_some((clocks, count))
