@@ -12,21 +12,22 @@ use crate::wire::message::{Refusal, Reply, Request};
 
 impl<W> Replica<W> {
     pub(super) fn submits(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
+        let is_short = self.no_room().is_some();
         for (job, waiter) in jobs {
             match self.callers.credential_of(&waiter) {
-                None => self.submit(job, waiter, arrived),
+                None => self.submit_one(job, waiter, arrived, is_short),
                 Some(_) => self.authorized_request(Request::SubmitJob(job), waiter, arrived),
             }
         }
     }
 
     /// Checks whether a job can be proposed. A job that passes uses up some of this turn's
-    /// capacity.
-    fn check_job(&mut self, job: &NewJob) -> Result<(), Refusal> {
+    /// capacity. `is_short` says whether memory or disk space is low, which no proposal changes.
+    fn check_job(&mut self, job: &NewJob, is_short: bool) -> Result<(), Refusal> {
         if let Some(fault) = job.fault() {
             return Err(Refusal::invalid(fault));
         }
-        if let Some(refusal) = self.rejection_of(job) {
+        if let Some(refusal) = self.rejection_of(job, is_short) {
             return Err(refusal);
         }
         if self.machine.has_no_room(job) && !self.capacity.take_probe(self.now) {
@@ -37,16 +38,20 @@ impl<W> Replica<W> {
 
     /// Runs the checks that concern this job alone. They ignore the request's other jobs and this
     /// turn's budget.
-    fn rejection_of(&self, job: &NewJob) -> Option<Refusal> {
+    fn rejection_of(&self, job: &NewJob, is_short: bool) -> Option<Refusal> {
         self.below_level(job.level())
             .or_else(|| self.hidden_reference(job))
-            .or_else(|| self.no_room_for(job))
+            .or_else(|| is_short.then(|| self.no_room_for(job))?)
             .or_else(|| self.too_early(job))
     }
 
     pub(super) fn submit(&mut self, job: NewJob, waiter: W, arrived: Ticks) {
+        self.submit_one(job, waiter, arrived, self.no_room().is_some());
+    }
+
+    fn submit_one(&mut self, job: NewJob, waiter: W, arrived: Ticks, is_short: bool) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        match self.check_job(&job) {
+        match self.check_job(&job, is_short) {
             Ok(()) => self.draft_jobs(Submit::Job { waiter, id: job.id }, [job], arrived),
             Err(refusal) => self.refuse(waiter, refusal),
         }
@@ -58,9 +63,10 @@ impl<W> Replica<W> {
         let (mut accepted, mut refused) = (jobs, Vec::new());
         refused.reserve_exact(accepted.len());
         let mut rejected = RejectedGroups::<Refusal>::new();
+        let is_short = self.no_room().is_some();
         accepted.retain(|job| {
             let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
-            let refusal = earlier.or_else(|| self.check_job(job).err());
+            let refusal = earlier.or_else(|| self.check_job(job, is_short).err());
             if let Some(refusal) = refusal.as_ref().filter(|it| it.is_retryable()) {
                 rejected.insert(job, refusal);
             }
@@ -107,7 +113,8 @@ impl<W> Replica<W> {
         {
             return reject(position, SubmitOutcome::Exhausted);
         }
-        if let Some(refusal) = jobs.iter().find_map(|job| self.rejection_of(job)) {
+        let is_short = self.no_room().is_some();
+        if let Some(refusal) = jobs.iter().find_map(|job| self.rejection_of(job, is_short)) {
             return Err(refusal);
         }
         let joined: Vec<JobId> = jobs.iter().filter_map(searched_batch).collect();
