@@ -7,6 +7,9 @@ const PATH_BYTES_MAX: usize = 4095;
 
 /// Replaces `{id}` and `{attempt}`. A doubled brace stands for itself.
 pub(crate) fn fill(mut path: &str, id: JobId, attempt: u32) -> Result<String, String> {
+    if !path.contains(['{', '}']) {
+        return Ok(path.into());
+    }
     let (id, attempt) = (id.to_string(), attempt.to_string());
     let known = [("{{", "{"), ("}}", "}"), ("{id}", id.as_str()), ("{attempt}", attempt.as_str())];
     let mut filled = String::new();

@@ -241,8 +241,9 @@ pub fn job_content(
     match options {
         Some(options) if options.has_annotations() => {
             // A job that has only annotations is identical to a job without options.
-            if let Some(identity) = Options::shared(options.without_annotations()) {
-                fold.bytes(&identity.to_bytes());
+            let identity = options.without_annotations().to_bytes();
+            if !identity.is_empty() {
+                fold.bytes(&identity);
             }
         }
         Some(options) => {

@@ -166,8 +166,8 @@ impl Extra {
     /// Returns the size for the byte limits.
     #[must_use]
     pub fn weight(&self) -> u64 {
-        let options: u64 =
-            self.options.iter().chain(&self.submitted).map(|it| it.memory() as u64).sum();
+        let memory = |options: Option<&Options>| options.map_or(0, |it| it.memory() as u64);
+        let options = memory(self.options.as_deref()) + memory(self.submitted.as_deref());
         let past: u64 = self.past.iter().map(|past| PAST_BYTES + past.error.len() as u64).sum();
         let progress = self.progress.as_ref().map_or(0, |it| PROGRESS_BYTES + it.note.len() as u64);
         let members = self.members.as_ref().map_or(0, |_| MEMBERS_BYTES);

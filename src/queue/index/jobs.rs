@@ -106,9 +106,10 @@ impl Indexes {
 
     /// Adds a job to the indexes.
     pub fn enter(&mut self, job: &Job) {
+        let (weight, stored_bytes) = (job.weight(), job.stored_bytes());
         self.sum.add(job.record());
-        self.job_bytes += job.weight();
-        self.stored_bytes += job.stored_bytes();
+        self.job_bytes += weight;
+        self.stored_bytes += stored_bytes;
         self.totals.add(job);
         if job.status == Status::Failed {
             self.dead_by_sequence.insert(job.sequence, job.id);
@@ -149,14 +150,14 @@ impl Indexes {
                 }
             }
             (Status::Failed, Some(ending)) => {
-                self.dead_bytes += job.weight();
-                self.dead_stored_bytes += job.stored_bytes();
+                self.dead_bytes += weight;
+                self.dead_stored_bytes += stored_bytes;
                 self.dead.insert(ending.order, job.id);
                 self.dead_ids.insert(job.id, ());
             }
             (Status::Completed | Status::Cancelled, Some(ending)) => {
-                self.finished_bytes += job.weight();
-                self.finished_stored_bytes += job.stored_bytes();
+                self.finished_bytes += weight;
+                self.finished_stored_bytes += stored_bytes;
                 self.finished.insert(ending.order, job.id);
             }
         }
@@ -237,9 +238,10 @@ impl Indexes {
     /// # Panics
     /// If the job is not indexed.
     pub fn leave(&mut self, job: &Job) {
+        let (weight, stored_bytes) = (job.weight(), job.stored_bytes());
         self.sum.take(job.record());
-        self.job_bytes -= job.weight();
-        self.stored_bytes -= job.stored_bytes();
+        self.job_bytes -= weight;
+        self.stored_bytes -= stored_bytes;
         self.totals.take(job);
         if job.status == Status::Failed {
             self.dead_by_sequence.remove(&job.sequence);
@@ -256,14 +258,14 @@ impl Indexes {
                 self.dead_ids.remove(&job.id);
             }
             (Status::Failed, Some(ending)) => {
-                self.dead_bytes -= job.weight();
-                self.dead_stored_bytes -= job.stored_bytes();
+                self.dead_bytes -= weight;
+                self.dead_stored_bytes -= stored_bytes;
                 self.dead.remove(&ending.order).expect("a failed job is indexed");
                 self.dead_ids.remove(&job.id);
             }
             (Status::Completed | Status::Cancelled, Some(ending)) => {
-                self.finished_bytes -= job.weight();
-                self.finished_stored_bytes -= job.stored_bytes();
+                self.finished_bytes -= weight;
+                self.finished_stored_bytes -= stored_bytes;
                 self.finished.remove(&ending.order).expect("a finished job is indexed");
             }
         }
