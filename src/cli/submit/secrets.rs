@@ -175,11 +175,13 @@ fn is_secret(name: &str, value: &str) -> bool {
 
 fn is_secret_word(word: &str, value: &str) -> bool {
     let word = word.trim_end_matches(|it: char| it.is_ascii_digit());
-    let is_harmless = HARMLESS_WORDS.split(' ').any(|it| it == word)
-        || HARMLESS_ENDINGS.iter().any(|end| word.ends_with(end))
-        || word != "PASS" && word.ends_with("PASS") && is_switch(value);
+    let is_harmless = || {
+        HARMLESS_WORDS.split(' ').any(|it| it == word)
+            || HARMLESS_ENDINGS.iter().any(|end| word.ends_with(end))
+            || word != "PASS" && word.ends_with("PASS") && is_switch(value)
+    };
     SECRET_WORDS.contains(&word)
-        || !is_harmless && SECRET_ENDINGS.iter().any(|end| word.ends_with(end))
+        || SECRET_ENDINGS.iter().any(|end| word.ends_with(end)) && !is_harmless()
 }
 
 /// Returns whether a value turns something on or off, or is a small count.
