@@ -326,7 +326,11 @@ impl Raft {
 
     #[must_use]
     pub fn status(&self) -> Status {
-        let peers = self.peers.iter();
+        let peers = self.peers.iter().map(|peer| peer.status(self.now, self.config.liveness_ticks));
+        Status { peers: peers.collect(), ..self.status_without_peers() }
+    }
+
+    pub(crate) fn status_without_peers(&self) -> Status {
         Status {
             id: self.config.id,
             role: self.role,
@@ -348,7 +352,7 @@ impl Raft {
             own_term_committed: self.own_term_committed(),
             refused_messages: self.refused_messages,
             healing: self.healing(),
-            peers: peers.map(|peer| peer.status(self.now, self.config.liveness_ticks)).collect(),
+            peers: Vec::new(),
         }
     }
 

@@ -280,6 +280,9 @@ impl Raft {
 
     /// Responds to the healing nodes whose entries are committed.
     pub(super) fn answer_witnesses(&mut self) {
+        if self.leading.witnesses.is_empty() {
+            return;
+        }
         let commit_index = self.commit_index;
         let is_done = |witness: &mut Witness| witness.index <= commit_index;
         let done: Vec<Witness> = self.leading.witnesses.extract_if(.., is_done).collect();

@@ -446,10 +446,10 @@ impl<W> Replica<W> {
             send,
             apply,
             reads,
-            read_log,
-            send_snapshot,
-            abort_snapshots,
-            offers,
+            mut read_log,
+            mut send_snapshot,
+            mut abort_snapshots,
+            mut offers,
             install,
         } = effects;
         if let Some(batch) = persist {
@@ -466,17 +466,17 @@ impl<W> Replica<W> {
                 self.apply(&entry);
             }
         }
-        let is_bulk = self.machine.bulk_operations().running().next().is_some();
+        let is_bulk = self.machine.bulk_operations().has_running();
         let entries_max = if is_bulk { BULK_ENTRIES_PER_TURN_MAX } else { usize::MAX };
         self.raft.set_apply_entries_max(entries_max.min(self.config.raft.apply_entries_max));
         for (to, message) in send {
             let envelope = self.envelope(to, message);
             self.out.send.push((to, envelope));
         }
-        self.out.read_log.extend(read_log);
-        self.out.send_snapshot.extend(send_snapshot);
-        self.out.abort_snapshots.extend(abort_snapshots);
-        self.out.offers.extend(offers);
+        self.out.read_log.append(&mut read_log);
+        self.out.send_snapshot.append(&mut send_snapshot);
+        self.out.abort_snapshots.append(&mut abort_snapshots);
+        self.out.offers.append(&mut offers);
         for read in reads {
             for refused in self.reads.rounds.confirmed(read.token, read.index) {
                 self.refuse_read(refused);
@@ -549,7 +549,7 @@ impl<W> Replica<W> {
                 {
                     self.purge_log.record(&self.machine, &applied, dropped, self.now);
                 }
-                self.out.payloads.extend(payloads::brought(entry, &stamped, &self.machine));
+                self.out.payloads.append(&mut payloads::brought(entry, &stamped, &self.machine));
                 if !applied.events.is_empty() {
                     // Announce the commit now, because a worker or a waiting client may be
                     // connected to a follower. Entries without events matter only to the scheduler.
@@ -697,7 +697,7 @@ impl<W> Replica<W> {
                 self.answer_waited(waiter, ids);
             }
         }
-        for worker in std::mem::take(&mut self.step.assigned_workers) {
+        while let Some(worker) = self.step.assigned_workers.pop_first() {
             for (waiter, parked, deadline) in self.reads.parked.worker_given(&worker) {
                 self.reserve_again(waiter, parked, deadline);
             }

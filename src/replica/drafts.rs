@@ -171,8 +171,8 @@ impl<W> Replica<W> {
     }
 
     fn propose_jobs(&mut self) {
-        let draft = std::mem::take(&mut self.drafts.jobs);
-        if let Some(arrived) = draft.arrived {
+        if let Some(arrived) = self.drafts.jobs.arrived {
+            let draft = std::mem::take(&mut self.drafts.jobs);
             let pairs = self.placed(&draft.items);
             let waits = Waits::Submits(draft.requests);
             if self.propose(Command::SubmitJob(draft.items), arrived, waits).is_some() {
@@ -182,8 +182,8 @@ impl<W> Replica<W> {
     }
 
     fn propose_checkpoints(&mut self) {
-        let draft = std::mem::take(&mut self.drafts.checkpoints);
-        if let Some(arrived) = draft.arrived {
+        if let Some(arrived) = self.drafts.checkpoints.arrived {
+            let draft = std::mem::take(&mut self.drafts.checkpoints);
             let waits = Waits::Reports(draft.requests);
             self.propose(Command::WriteCheckpoints(draft.items), arrived, waits);
         }
@@ -191,8 +191,8 @@ impl<W> Replica<W> {
 
     fn propose_updates(&mut self) {
         self.propose_checkpoints();
-        let draft = std::mem::take(&mut self.drafts.updates);
-        if let Some(arrived) = draft.arrived {
+        if let Some(arrived) = self.drafts.updates.arrived {
+            let draft = std::mem::take(&mut self.drafts.updates);
             let waits = Waits::Reports(draft.requests);
             let summaries = Refills::summarize(&draft.items);
             if let Some(index) = self.propose(reporting(draft.items), arrived, waits)

@@ -163,7 +163,7 @@ impl Metrics {
 
     /// Updates the gauges of Raft and the queue. Cheap enough for every turn.
     pub fn observe(&self, raft: &Raft, machine: &Machine) {
-        let status = raft.status();
+        let status = raft.status_without_peers();
         if status.term.0 > self.term.value() {
             self.term_changes.raise();
         }

@@ -92,7 +92,7 @@ impl RaftThread {
         }
         let leader_totals = replica.raft().own_term_applied().then(|| replica.machine().totals());
         let output = replica.turn(Turn { now: clock::ticks(), wall: clock::wall() }, inputs);
-        for (from, dir, condition) in self.outlets.conditions.try_iter() {
+        for (from, dir, condition) in receive::waiting(&self.outlets.conditions) {
             replica.receive_condition(from, dir, condition);
         }
         if let Some(before) = leader_totals {

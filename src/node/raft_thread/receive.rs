@@ -8,7 +8,7 @@ use std::task::{Wake, Waker};
 use std::thread::{self, Thread};
 
 use async_std::channel;
-use crossbeam_channel::TryRecvError;
+use crossbeam_channel::{Receiver, TryRecvError};
 
 use crate::clock;
 use crate::jobs::job::NewJob;
@@ -59,13 +59,14 @@ impl RaftThread {
 
         let mut inputs = self.receive_storage_events()?;
         // A batch ends when it is large, when the disk responds, or on time if the disk hangs.
-        let ends_batch =
-            outlets.rung.try_recv().is_ok() || !inputs.is_empty() || clock::ticks() >= deadline;
+        let ends_batch = waiting(&outlets.rung).next().is_some()
+            || !inputs.is_empty()
+            || clock::ticks() >= deadline;
         self.receive_resource_sample(state, &mut inputs)?;
         let outlets = &self.outlets;
-        let messages = outlets.peers.try_iter().take(PEER_MESSAGES_PER_TURN);
-        inputs.extend(outlets.events.try_iter().chain(messages).map(|it| state.peer_input(it)));
-        let reads = outlets.reads.try_iter().take(REQUESTS_PER_TURN);
+        let messages = waiting(&outlets.peers).take(PEER_MESSAGES_PER_TURN);
+        inputs.extend(waiting(&outlets.events).chain(messages).map(|it| state.peer_input(it)));
+        let reads = waiting(&outlets.reads).take(REQUESTS_PER_TURN);
         inputs.extend(reads.map(|ask| state.request_input(ask)));
         if ends_batch || wake_for != Calls::Many {
             self.receive_changes(state, &mut inputs);
@@ -77,10 +78,10 @@ impl RaftThread {
             state.needs_resend = false;
             inputs.push(Input::LocalWorker { worker, incarnation });
         }
-        match self.control.try_recv() {
-            Ok(Control::Quit) => return Ok(None),
-            Ok(Control::Stop) => inputs.push(Input::Stop),
-            Err(_) => {}
+        match waiting(&self.control).next() {
+            Some(Control::Quit) => return Ok(None),
+            Some(Control::Stop) => inputs.push(Input::Stop),
+            None => {}
         }
         Ok(Some(inputs))
     }
@@ -141,7 +142,7 @@ impl RaftThread {
         state: &mut LoopState,
         inputs: &mut Inputs,
     ) -> Result<(), Stop> {
-        let Some(ResourceSample { memory, disk }) = self.resource_samples.try_iter().last() else {
+        let Some(ResourceSample { memory, disk }) = waiting(&self.resource_samples).last() else {
             return Ok(());
         };
         let metrics = &self.shared.metrics;
@@ -171,14 +172,14 @@ impl RaftThread {
     fn receive_changes(&self, state: &mut LoopState, inputs: &mut Inputs) {
         let outlets = &self.outlets;
         let mut add = |ask| inputs.push(state.request_input(ask));
-        outlets.reports.try_iter().take(REQUESTS_PER_TURN).for_each(&mut add);
+        waiting(&outlets.reports).take(REQUESTS_PER_TURN).for_each(&mut add);
         if !self.replica.takes_proposals() {
             return;
         }
-        outlets.controls.try_iter().take(CONTROLS_PER_TURN).for_each(&mut add);
+        waiting(&outlets.controls).take(CONTROLS_PER_TURN).for_each(&mut add);
         let mut bytes = 0;
         while bytes < PROPOSAL_BYTES_PER_TURN
-            && let Ok(ask) = outlets.proposals.try_recv()
+            && let Some(ask) = waiting(&outlets.proposals).next()
         {
             bytes += proposal_bytes(&ask);
             add(ask);
@@ -223,6 +224,12 @@ impl LoopState {
             Ask::Look { reply } => Input::Look { waiter: reply },
         }
     }
+}
+
+/// Takes the waiting messages. Most channels are empty in most turns, and `try_recv` needs a memory
+/// fence to find that out.
+pub(super) fn waiting<T>(channel: &Receiver<T>) -> impl Iterator<Item = T> {
+    std::iter::from_fn(|| if channel.is_empty() { None } else { channel.try_recv().ok() })
 }
 
 /// Returns a request's size for [`PROPOSAL_BYTES_PER_TURN`].

@@ -20,6 +20,7 @@ use crate::jobs::job::{OUTPUT_BYTES_MAX, Status, Verdict};
 use crate::jobs::output_layout::Layout;
 use crate::queue::index::relations::InputUse;
 use crate::queue::index::results::Results;
+use crate::queue::index::sorted_map::lowest;
 use crate::queue::job::{Ending, Job};
 use crate::queue::kept_output::KeptOutput;
 use crate::queue::machine::Machine;
@@ -193,7 +194,7 @@ impl Machine {
     /// Returns a reader that no longer needs the jobs that are retained for it.
     fn finished_reader(&self) -> Option<JobId> {
         let failed = self.relations.first_failed_reader().filter(|_| !self.keeps_for_retries());
-        failed.into_iter().chain(self.relations.first_finished_reader()).min()
+        lowest(failed, self.relations.first_finished_reader())
     }
 
     /// Returns whether [`Machine::release_retained`] has work to do.

@@ -6,7 +6,7 @@ use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::RULE_KEEPS_MS;
 use crate::queue::apply::results::ReaderState;
 use crate::queue::index::purged_ids::Forgotten;
-use crate::queue::index::sorted_map::Ordered;
+use crate::queue::index::sorted_map::{Ordered, lowest};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::memo::Memo;
@@ -87,7 +87,7 @@ impl Machine {
     pub(super) fn cleanup_ms(&self) -> Option<Millis> {
         let ids = self.forgotten.first_expiry_beyond(EXPIRED_KEPT_MAX);
         let keys = self.uniques.first_expiry_beyond(EXPIRED_KEPT_MAX);
-        let first = ids.into_iter().chain(keys).min()?;
+        let first = lowest(ids, keys)?;
         Some(Millis(first.0.saturating_add(CLEANUP_DELAY_MS)))
     }
 

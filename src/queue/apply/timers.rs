@@ -4,6 +4,7 @@ use crate::jobs::command::Event;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::queue::index::jobs::Timer;
+use crate::queue::index::sorted_map::lowest;
 use crate::queue::job::End;
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Millis};
@@ -24,7 +25,7 @@ impl Machine {
         }
         let timer = self.first_timer().map(|(at, _)| at);
         let others = [self.groups_wake_ms(), self.cleanup_ms(), self.bulk.wake_ms(self.now)];
-        others.into_iter().flatten().chain(timer).min()
+        others.into_iter().fold(timer, lowest)
     }
 
     /// Returns the timer that expires first, and its log time.
@@ -32,7 +33,7 @@ impl Machine {
         let timer = self.indexes.timers().get_min().map(|(timer, ())| timer.clone());
         let date = self.indexes.dates().get_min();
         let date = date.map(|((at, id), ())| (self.calendar.to_log(*at), Timer::Job(*id)));
-        timer.into_iter().chain(date).min()
+        lowest(timer, date)
     }
 
     /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.

@@ -84,6 +84,10 @@ impl Operations {
         self.0.insert(id, operation);
     }
 
+    pub(crate) fn has_running(&self) -> bool {
+        !self.0.is_empty() && self.running().next().is_some()
+    }
+
     /// Iterates over the running operations, each with the index at which it started.
     pub(crate) fn running(&self) -> impl Iterator<Item = (Index, OperationId, &Operation)> {
         self.0.iter().filter_map(|(id, operation)| match operation.header.phase {
@@ -99,6 +103,9 @@ impl Operations {
 
     /// Returns when an operation next needs an entry.
     pub(in crate::queue) fn wake_ms(&self, now: Millis) -> Option<Millis> {
+        if self.0.is_empty() {
+            return None;
+        }
         self.0.values().map(|it| it.expires_ms().unwrap_or(now)).min()
     }
 
@@ -142,6 +149,9 @@ impl Operations {
     }
 
     pub(in crate::queue) fn bytes(&self) -> u64 {
+        if self.0.is_empty() {
+            return 0;
+        }
         self.0.values().map(|it| (it.id_count() + it.queues.len()) as u64 * RECORD_BYTES).sum()
     }
 

@@ -21,7 +21,7 @@ use crate::jobs::options::{PRIORITY_MAX, Tags};
 use crate::jobs::resources::Size;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::hardware::skip_unknown;
-use crate::queue::index::sorted_map::Ordered;
+use crate::queue::index::sorted_map::{Ordered, lowest};
 use crate::queue::queues::Queue;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{GroupName, JobId, QueueName};
@@ -237,7 +237,7 @@ impl Line {
     fn settle(&mut self, rank: u8) {
         let job = self.jobs.get_min().map(|(sequence, _)| *sequence);
         let group = (!self.groups.is_empty()).then(|| self.groups.get_min()).flatten();
-        let first = job.into_iter().chain(group.map(|(position, _)| position.sequence)).min();
+        let first = lowest(job, group.map(|(position, _)| position.sequence));
         self.front = first.map(|sequence| Position { rank, turn: self.turn, sequence });
         if job.is_none() {
             self.ungrouped_turn = Turn(0);

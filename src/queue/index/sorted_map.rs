@@ -279,6 +279,15 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     }
 }
 
+/// Returns the lower of two minima, either of which may come from an empty map.
+#[inline]
+pub(in crate::queue) fn lowest<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (one, other) => one.or(other),
+    }
+}
+
 /// Returns the child that would contain a key.
 fn child_of<K: Borrow<Q>, Q: Ord + ?Sized, C>(children: &[(K, C)], key: &Q) -> usize {
     // Most lookups are for new keys, which are among the highest.

@@ -123,6 +123,11 @@ pub fn place(
     place_with(machine, alive, proposed, &mut Memory::default(), jobs)
 }
 
+/// Returns `false` in the common cases in which [`place`] finds no workers.
+pub(crate) fn may_place(machine: &Machine, jobs: &[NewJob]) -> bool {
+    !machine.registry.offers().is_empty() && jobs.iter().all(|job| job.options.is_none())
+}
+
 /// Like [`place`], for a leader that remembers its earlier rounds.
 pub(crate) fn place_with(
     machine: &Machine,
@@ -133,7 +138,7 @@ pub(crate) fn place_with(
 ) -> Option<Vec<Pair>> {
     let offers = machine.registry.offers();
     let most = usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX);
-    if offers.is_empty() || jobs.len() > most {
+    if !may_place(machine, jobs) || jobs.len() > most {
         return None;
     }
     let mut classes = Vec::with_capacity(jobs.len());
@@ -146,7 +151,7 @@ pub(crate) fn place_with(
         };
         // A job whose id is already known or proposed may already have an assignment.
         let is_new = machine.is_new(job) && proposed.number_of(job.id).is_none();
-        if !is_new || job.options.is_some() || !is_free || !offers.contains_key(&work) {
+        if !is_new || !is_free || !offers.contains_key(&work) {
             return None;
         }
         classes.push(Class::untagged(work));

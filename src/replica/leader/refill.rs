@@ -101,9 +101,8 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn refill_slots(&mut self) {
         let Some(leader) = &mut self.leader else { return };
         let applied = self.machine.applied_index();
-        let has_waiting_jobs = self.machine.counts().pending > leader.assignments.all.len() as u64;
         if !std::mem::take(&mut leader.refills.has_new)
-            || !has_waiting_jobs
+            || self.machine.counts().pending <= leader.assignments.all.len() as u64
             || leader.leases_checked_at.is_none()
             || leader.refills.reordered > applied
         {

@@ -4,7 +4,7 @@
 use crate::jobs::command::{Command, Pair};
 use crate::jobs::job::NewJob;
 use crate::queue::machine::Machine;
-use crate::queue::scheduler::{Memory, Proposed, place_with, schedule_with};
+use crate::queue::scheduler::{Memory, Proposed, may_place, place_with, schedule_with};
 use crate::raft::configuration;
 use crate::raft::core::Role;
 use crate::raft::message::{Configuration, EntryKind};
@@ -174,6 +174,9 @@ impl<W> Replica<W> {
         if !is_calm || leader.has_new_heartbeat || leader.leases_checked_at.is_none() {
             return Vec::new();
         }
+        if !may_place(&self.machine, jobs) {
+            return Vec::new();
+        }
         let is_due = self.machine.next_wake_ms().is_some_and(|at| at <= self.log_time());
         if is_due || jobs.len() > ASSIGNMENTS_MAX || !self.has_room_for_any_outputs(jobs.len()) {
             return Vec::new();
@@ -208,24 +211,24 @@ impl<W> Replica<W> {
 
     /// Advances the log clock if a timer has expired and no other entry is in flight.
     fn move_clock(&mut self) {
-        let timers = [self.machine.next_wake_ms(), self.machine.reservation_wake_ms()];
-        let Some(at) = timers.into_iter().flatten().min() else { return };
         if self.raft.last_index() > self.machine.applied_index() {
             return;
         }
-        if at <= self.log_time() {
+        let timers = [self.machine.next_wake_ms(), self.machine.reservation_wake_ms()];
+        if timers.into_iter().flatten().any(|at| at <= self.log_time()) {
             self.propose(Command::Tick, self.now, Waits::Nobody);
         }
     }
 
     /// Returns whether a timer or a cron is due within `ticks`.
     pub(in crate::replica) fn has_timer_within(&self, ticks: u64) -> bool {
-        let horizon = Millis(self.log_time().0.saturating_add(ticks * TICK_MS));
+        let horizon = || Millis(self.log_time().0.saturating_add(ticks * TICK_MS));
         let is_cron_due = || {
-            let horizon = self.machine.calendar().to_wall(horizon);
+            let horizon = self.machine.calendar().to_wall(horizon());
             self.machine.crons().due(horizon).next().is_some() && self.no_room().is_none()
         };
-        self.machine.next_wake_ms().is_some_and(|at| at <= horizon) || is_cron_due()
+        self.machine.next_wake_ms().is_some_and(|at| at <= horizon())
+            || self.machine.crons().has_slots() && is_cron_due()
     }
 
     /// Returns the clock for worker leases, which is monotonic and never the time of day.

@@ -129,6 +129,9 @@ impl<W> Rounds<W> {
     pub fn take_heartbeats(&mut self) -> Vec<Read<W>> {
         let is_heartbeat = |read: &mut Read<W>| matches!(read, Read::Heartbeat { .. });
         let mut taken = Vec::new();
+        if self.rounds.is_empty() {
+            return taken;
+        }
         self.rounds.retain(|_, round| {
             if round.index.is_some() {
                 taken.extend(round.reads.extract_if(.., is_heartbeat));
@@ -158,7 +161,7 @@ impl<W> Rounds<W> {
     }
 
     fn take(&mut self, due: impl Fn(&Round<W>) -> bool) -> Vec<Read<W>> {
-        if !self.rounds.values().any(&due) {
+        if self.rounds.is_empty() || !self.rounds.values().any(&due) {
             return Vec::new();
         }
         let tokens: Vec<u64> =
@@ -295,6 +298,9 @@ impl<W> Lot<W> {
 
     /// Takes all watchers, each with its deadline.
     pub fn changed(&mut self) -> Vec<(W, Parked, Ticks)> {
+        if self.watchers.is_empty() {
+            return Vec::new();
+        }
         let numbers: Vec<u64> = self.watchers.iter().copied().collect();
         numbers.into_iter().filter_map(|number| self.remove(number)).collect()
     }
@@ -304,6 +310,9 @@ impl<W> Lot<W> {
     }
 
     pub fn expired(&mut self, now: Ticks) -> Vec<(W, Parked)> {
+        if self.next_deadline().is_none_or(|deadline| deadline > now) {
+            return Vec::new();
+        }
         let numbers: Vec<u64> = self
             .by_deadline
             .iter()
