@@ -29,22 +29,26 @@ FUNCTIONS_SHOWN = 15
 Counts = dict[tuple[str, str], int]
 
 
-def count(binary: Path, workload: str, role: str, profiles: Path) -> int:
-    """Returns the instructions per job of one node, and writes its profile."""
-    profile = profiles / f"{workload}.{role}"
+def count(binary: Path, profile: Path) -> Counts:
+    """Runs the workload after which the profile is named, and returns its counts."""
     callgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={profile}"]
+    callgrind += ["--compress-strings=no", "--toggle-collect=*::Node::counted_*"]
     run = subprocess.run(
-        [*callgrind, f"--toggle-collect=*::counted_{role}", binary, "sim", "--workload", workload],
+        [*callgrind, binary, "sim", "--workload", profile.name],
         env={"PATH": os.environ["PATH"]},
         stdout=subprocess.PIPE,
         check=False,
     )
     if run.returncode != 0:
-        sys.exit(f"the workload {workload} failed with exit code {run.returncode}")
-    total = re.search(r"^totals: ([1-9]\d*)", profile.read_text(), re.MULTILINE)
-    if not total:
-        sys.exit(f"{binary} has no function counted_{role}: use a binary that is not stripped")
-    return int(total[1]) // (int(run.stdout) * NODES_BY_ROLE[role])
+        sys.exit(f"the workload {profile.name} failed with exit code {run.returncode}")
+    text, counts = profile.read_text(), {}
+    for role, nodes in NODES_BY_ROLE.items():
+        # Each call site has the callee, the number of calls, and their position and cost.
+        calls = re.findall(rf"^cfn=.*::counted_{role}\ncalls=.*\n\S+ (\d+)", text, re.MULTILINE)
+        counts[profile.name, role] = sum(map(int, calls)) // (int(run.stdout) * nodes)
+    if not all(counts.values()):
+        sys.exit(f"{binary} lacks the counted functions: use a binary that is not stripped")
+    return counts
 
 
 def print_functions(profile: Path) -> None:
@@ -102,20 +106,19 @@ def main() -> int:
     if (arguments.check or arguments.record) and platform.machine() != "x86_64":
         print("The recorded counts need an x86-64 host.", file=sys.stderr)
         return 77
-    keys = [(workload, role) for workload in WORKLOADS for role in NODES_BY_ROLE]
     binary, recorded = arguments.binary.resolve(), read_recorded()
     counts: Counts = {}
     with tempfile.TemporaryDirectory() as scratch, ThreadPoolExecutor(os.cpu_count()) as pool:
         profiles = arguments.keep or Path(scratch)
         profiles.mkdir(parents=True, exist_ok=True)
-        runs = {key: pool.submit(count, binary, *key, profiles) for key in keys}
         print("WORKLOAD ROLE      PER JOB  AGAINST RECORDED")
-        for key, run in runs.items():
-            counts[key] = run.result()
-            change = f"{counts[key] / recorded[key] - 1:+.1%}" if key in recorded else "new"
-            print(f"{key[0]:<9}{key[1]:<9}{counts[key]:>8}  {change}")
-        for key in keys if arguments.where else []:
-            print_functions(profiles / ".".join(key))
+        for more in pool.map(lambda name: count(binary, profiles / name), WORKLOADS):
+            counts.update(more)
+            for key, number in more.items():
+                change = f"{number / recorded[key] - 1:+.1%}" if key in recorded else "new"
+                print(f"{key[0]:<9}{key[1]:<9}{number:>8}  {change}")
+        for name in WORKLOADS if arguments.where else ():
+            print_functions(profiles / name)
     if arguments.record:
         record(counts)
     if arguments.check and (failed := grown(counts, recorded)):
