@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use twox_hash::xxhash3_128::Hasher;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::types::{Fence, Index, Millis};
 
@@ -85,32 +85,39 @@ pub struct Fold {
 
 impl Fold {
     #[must_use]
+    #[inline]
     pub fn new(kind: u8) -> Self {
         let mut fold = Self { gathered: [0; GATHERED_BYTES], len: 0 };
         fold.put(&[kind]);
         fold
     }
 
+    #[inline]
     pub fn u8(&mut self, value: u8) -> &mut Self {
         self.put(&[value])
     }
 
+    #[inline]
     pub fn u64(&mut self, value: u64) -> &mut Self {
         self.put(&value.to_le_bytes())
     }
 
+    #[inline]
     pub fn index(&mut self, value: Index) -> &mut Self {
         self.u64(value.0)
     }
 
+    #[inline]
     pub fn millis(&mut self, value: Millis) -> &mut Self {
         self.u64(value.0)
     }
 
+    #[inline]
     pub fn fence(&mut self, value: Fence) -> &mut Self {
         self.u64(value.0)
     }
 
+    #[inline]
     pub fn id(&mut self, value: &[u8; 16]) -> &mut Self {
         self.put(value)
     }
@@ -163,7 +170,7 @@ impl Fold {
 }
 
 fn hash(bytes: &[u8]) -> u128 {
-    Hasher::oneshot_with_seed(SEED, bytes)
+    xxh3_128_with_seed(bytes, SEED)
 }
 
 /// The cached hash of a long text or body.

@@ -16,7 +16,7 @@
 //! files are reused without being wiped.
 
 use bytes::Bytes;
-use twox_hash::xxhash3_64::Hasher;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::msgpack::unpack::{Structs, unpack};
 use crate::raft::message::{Entry, EntryKind, HardState, SnapshotMeta};
@@ -171,7 +171,7 @@ fn check(place: Place, header: &[u8]) -> u64 {
     let mut covered = [0; CHECKED_BYTES + 8];
     let bytes = header.iter().copied().chain(place.segment.to_le_bytes());
     covered.iter_mut().zip(bytes).for_each(|(into, byte)| *into = byte);
-    Hasher::oneshot_with_seed(place.salt, &covered)
+    xxh3_64_with_seed(&covered, place.salt)
 }
 
 /// An intact record.
