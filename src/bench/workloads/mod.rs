@@ -54,6 +54,7 @@ impl Workload {
         let mut cluster = Cluster::start();
         let other = |number| submit(Job::payload(format!("other-{number}"), "{}"), number);
         cluster.send(&(0..OTHER_QUEUES).map(other).collect::<Vec<_>>());
+        (0..HEARTBEAT_TICKS).for_each(|_| cluster.tick());
         cluster.set_counting(true);
         let payload = Job::payload(QUEUE, vec![7; 256]);
         let payloads = Serves::Payloads(QueueName::new(QUEUE).into_iter().collect());
