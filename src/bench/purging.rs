@@ -15,9 +15,9 @@ use crate::wire::message::{Code, WAIT_JOBS_MAX};
 /// Interval between sweeps. After one interval, the worker has probably reported a finished job.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
 
-/// This many finished jobs start a sweep early. The sweeper checks several times per interval.
-const SWEEP_JOBS: usize = 750;
-const CHECKS_PER_SWEEP: u32 = 10;
+/// This many unpurged jobs start a sweep early. The sweeper checks several times per interval.
+const SWEEP_JOBS: usize = 1500;
+const CHECKS_PER_SWEEP: u32 = 25;
 
 /// Submits pause while this many started jobs are not purged, however fast the cluster is.
 const UNPURGED_MAX: u64 = 4000;
@@ -93,8 +93,11 @@ impl Sweeper {
         let run = move || {
             let mut former = Vec::new();
             while !halted.load(Ordering::Relaxed) {
-                for _ in (0..CHECKS_PER_SWEEP).take_while(|_| ended.lock().len() < SWEEP_JOBS) {
+                for _ in 0..CHECKS_PER_SWEEP {
                     thread::sleep(SWEEP_EVERY / CHECKS_PER_SWEEP);
+                    if former.len() + ended.lock().len() >= SWEEP_JOBS {
+                        break;
+                    }
                 }
                 // A longer list would be a bulk operation, which takes many log entries.
                 let parts = former.chunks(WAIT_JOBS_MAX);
