@@ -1,7 +1,8 @@
 """Counts the instructions per job on the leader and on a follower, with valgrind's callgrind.
 
 Three replicas exchange frames in one thread, without disks or sockets, so the counts do not depend
-on the host's load. src/bench/workloads/mod.rs describes the workloads.
+on the host's load. They cover the replica and the codecs, but not the node's threads and channels.
+src/bench/workloads/mod.rs describes the workloads.
 
 Exit codes: 1 if --check finds a count that has grown, and 77 if this host cannot count.
 """
@@ -122,7 +123,9 @@ def main() -> int:
     if arguments.record:
         record(counts)
     if arguments.check and (failed := grown(counts, recorded)):
-        print(f"Grown by more than {GROWTH_PERCENT_MAX}%: {', '.join(map(' on the '.join, failed))}.")
+        names = ", ".join(map(" on the ".join, failed))
+        print(f"Grown by more than {GROWTH_PERCENT_MAX}%: {names}.")
+        print(f"The counts also depend on the compiler, whose version {RECORDED.name} names.")
         print("Find the cause with --where. If the cost is needed, use --record and say why.")
         return 1
     return 0
