@@ -250,7 +250,7 @@ impl Rates {
     /// Drops the series if their newest step is well after `now`, because time was set back.
     pub(super) fn follow_step(&mut self, now: Millis) {
         if self.all.last.since(now) > STEP_BACK_MS_MAX {
-            (self.all, self.queues, self.tasks) = Default::default();
+            (self.all, self.queues, self.tasks, self.next_eviction) = Default::default();
         }
     }
 
