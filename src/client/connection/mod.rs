@@ -401,6 +401,9 @@ impl Driver {
             self.end_silence();
             self.shared.record_frame();
             self.shared.deliver(self.received.drain(..));
+            if self.sending_until != Moment(0) && self.shared.is_idle() {
+                self.sending_until = Moment(0);
+            }
         } else if self.frames.buffer.len() != buffered {
             self.end_silence();
         }
