@@ -31,6 +31,7 @@ use crate::web::reads;
 use crate::web::request::{Call, WAIT_MAX, new_id};
 use crate::web::response;
 use crate::web::response::misplaced;
+use crate::wire::consistency::Consistency;
 use crate::wire::message::{Code, LIST_JOBS_MAX, Refusal, Reply, Request, Submitted};
 use crate::wire::reads::Consistency;
 use crate::wire::rights;
@@ -122,7 +123,8 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     if let Some(wait) = wait {
         wait_for(&call, id, wait).await?;
     }
-    let is_minimal = prefers_minimal(&call);
+    // A historical read may be cached, so its body must not depend on a header.
+    let is_minimal = prefers_minimal(&call) && !matches!(consistency, Consistency::AtIndex(_));
     Read::new(&call.ctx, consistency, move |machine| {
         visible_job(machine, id, Some(&*call.pass))?;
         let mut job = JobShape::of_record(&job_record(machine, id)?);
