@@ -31,7 +31,6 @@ use crate::web::reads;
 use crate::web::request::{Call, WAIT_MAX, new_id};
 use crate::web::response;
 use crate::web::response::misplaced;
-use crate::wire::consistency::Consistency;
 use crate::wire::message::{Code, LIST_JOBS_MAX, Refusal, Reply, Request, Submitted};
 use crate::wire::reads::Consistency;
 use crate::wire::rights;
