@@ -7,6 +7,7 @@ A library's caller is a program in `tests/callers/`, with two arguments:
 
 - `hold GATE` submits a job with the default lease, which runs until the file GATE exists.
 - `fetch SIZE` submits a job, and checks its result of SIZE bytes.
+- `send SIZE` submits a job of SIZE bytes, and waits for it to complete.
 - `repeat 1` keeps making calls, interrupts each after 1 s, and prints "ok" for each success.
 """
 
@@ -34,7 +35,9 @@ FAR, SILENT = 4, 5
 NAME_SERVER = 254
 
 OUTPUT_BYTES = 350_000
-# Framing and base64 stay below this multiple of the output.
+# At 1 Mbit/s, this outlasts one try of a request, but not the default request timeout.
+PAYLOAD_BYTES = 900_000
+# Framing and base64 stay below this multiple of the output or payload.
 TRAFFIC_FACTOR_MAX = 1.9
 CALL_S = 60
 
@@ -54,6 +57,7 @@ if [ "$2" = payload ]; then set -- --payload "$script"; else set -- -- sh -c "$s
 case $mode in
 hold) "$0" submit $flags "$@" ;;
 fetch) output=$("$0" submit --wait $flags "$@") && [ ${#output} = "$argument" ] ;;
+send) printf "%${argument}s" : | "$0" submit --wait $flags --payload - ;;
 repeat) while sleep 0.2; do timeout 1 "$0" submit $flags "$@" >/dev/null && echo ok; done ;;
 esac
 """
@@ -190,9 +194,11 @@ class Network(Cluster):
                     stack.callback(self.start_far(client, "worker", client.worker).kill)
             yield
 
-    def fetch(self, chosen: Sequence[Client], size: int) -> dict[str, tuple[bool, str]]:
+    def fetch(
+        self, chosen: Sequence[Client], size: int, mode: str = "fetch"
+    ) -> dict[str, tuple[bool, str]]:
         """Returns whether each client has fetched a result, and what it has printed."""
-        callers = {it.name: self.start_caller(it, "fetch", size) for it in chosen}
+        callers = {it.name: self.start_caller(it, mode, size) for it in chosen}
         holds(CALL_S, lambda: all(it.has_exited() for it in callers.values()))
         for caller in callers.values():
             caller.kill()
@@ -363,20 +369,24 @@ def one_follower(network: Network, table: Table) -> None:
 
 
 def slow_link(network: Network, table: Table) -> None:
+    def transfer(row: str, client: Client, mode: str, size: int) -> None:
+        before, began = network.traffic(FAR), time.monotonic()
+        is_whole, text = network.fetch([client], size, mode)[client.name]
+        up, down = (now - then for now, then in zip(network.traffic(FAR), before))
+        print(f"  {client.name}: {up} bytes up, {down} down, {time.monotonic() - began:.1f} s")
+        is_once = max(up, down) < TRAFFIC_FACTOR_MAX * size
+        table.add_fetches(row, {client.name: (is_whole and is_once, text)})
+
     network.limit_uplink(FAR, 1)
     network.limit_downlink(FAR, 1)
     for client in [*network.clients, built_in(network.binary, network.leader())]:
         with network.workers([client]):
             # The worker's start does not count as traffic.
             network.fetch([client], 1)
-            before, began = network.traffic(FAR), time.monotonic()
-            is_whole, text = network.fetch([client], OUTPUT_BYTES)[client.name]
-            up, down = (now - then for now, then in zip(network.traffic(FAR), before))
-        print(f"  {client.name}: {up} bytes up, {down} down, {time.monotonic() - began:.1f} s")
-        # A job's JSON has its result under two keys, `output` and `stdout`.
-        copies = 2 if client.name == "Node.js" else 1
-        is_once = max(up, down / copies) < TRAFFIC_FACTOR_MAX * OUTPUT_BYTES
-        table.add_fetches("6. 1 Mbit/s", {client.name: (is_whole and is_once, text)})
+            transfer("6a. output at 1 Mbit/s", client, "fetch", OUTPUT_BYTES)
+            # A command cannot be this large, and Celery's `fetch` has already sent a large job.
+            if client.queue in ("exec", "python", "node", "rust"):
+                transfer("6b. a large job at 1 Mbit/s", client, "send", PAYLOAD_BYTES)
 
 
 def run(binary: str, args: argparse.Namespace) -> None:

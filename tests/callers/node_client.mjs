@@ -12,6 +12,7 @@ const hold = app.task('hold', { queue: 'node' }, async (gate) => {
   while (!existsSync(gate)) await sleep(100);
 });
 const fill = app.task('fill', { queue: 'node' }, (size) => 'x'.repeat(size));
+const measure = app.task('measure', { queue: 'node' }, (text) => text.length);
 
 const [mode, argument] = process.argv.slice(2);
 if (mode === 'work') await app.work();
@@ -19,6 +20,10 @@ if (mode === 'hold') await hold.submit(argument);
 if (mode === 'fetch') {
   const job = await fill.submit(Number(argument));
   assert.ok((await job.result()) === 'x'.repeat(Number(argument)));
+}
+if (mode === 'send') {
+  const job = await measure.submit('x'.repeat(Number(argument)));
+  assert.equal(await job.result(), Number(argument));
 }
 if (mode === 'repeat') {
   // A submit takes no signal.

@@ -21,11 +21,18 @@ def fill(size: int) -> str:
     return "x" * size
 
 
+@app.task(queue="python")
+def measure(text: str) -> int:
+    return len(text)
+
+
 def main(mode: str, argument: str) -> None:
     if mode == "hold":
         hold.submit(argument)
     elif mode == "fetch":
         assert fill.submit(int(argument)).result() == "x" * int(argument)
+    elif mode == "send":
+        assert measure.submit("x" * int(argument)).result() == int(argument)
     else:
         call_repeatedly(lambda: fill.submit(1))
 

@@ -9,16 +9,17 @@ use std::time::Duration;
 use std::{env, future};
 
 use bytes::Bytes;
-use raftq::{Client, Context, Failure, Job, Worker};
+use raftq::{Client, Context, Failure, Job, Status, Worker};
 use tokio::time::{sleep, timeout};
 
-/// Runs a job whose payload is the size of its result, or the path of a file to wait for.
+/// Runs a job whose payload is the size of its result, or the path of a file to wait for. A
+/// blank payload does nothing.
 async fn run(_: Context, payload: Bytes) -> Result<Vec<u8>, Failure> {
     let argument = String::from_utf8_lossy(&payload);
     if let Ok(size) = argument.parse() {
         return Ok(vec![b'x'; size]);
     }
-    while !Path::new(&*argument).exists() {
+    while !argument.trim().is_empty() && !Path::new(&*argument).exists() {
         sleep(Duration::from_millis(100)).await;
     }
     Ok(Vec::new())
@@ -40,6 +41,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let job = client.wait(&[submit().await?.id], None).await?.remove(0)?;
             assert!(job.output == vec![b'x'; argument.parse()?], "the result is wrong");
         }
+        Some("send") => {
+            let job = client.submit(Job::payload("rust", vec![b' '; argument.parse()?])).await?;
+            let job = client.wait(&[job.id], None).await?.remove(0)?;
+            assert_eq!(job.status, Status::Completed, "the job has failed");
+        }
         Some("repeat") => loop {
             match timeout(Duration::from_secs(1), submit()).await {
                 Ok(Ok(_)) => println!("ok"),
@@ -47,7 +53,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
             sleep(Duration::from_millis(200)).await;
         },
-        _ => return Err("usage: rust_client work | hold GATE | fetch SIZE | repeat 1".into()),
+        _ => return Err("usage: rust_client work | hold GATE | fetch N | send N | repeat 1".into()),
     }
     Ok(())
 }
