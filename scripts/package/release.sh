@@ -50,7 +50,7 @@ SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$repo" log -1 --format=%ct 2>/d
 build() (
     cd "$repo"
     # Flags such as target-cpu=native would tie the binary to this host.
-    unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CFLAGS
+    export CARGO_ENCODED_RUSTFLAGS='' CFLAGS=''
     name=${triple//-/_}
     export "CC_$name=${tool_prefix}gcc" "AR_$name=${tool_prefix}ar"
     export "CARGO_TARGET_${name^^}_LINKER=${tool_prefix}gcc"
