@@ -174,15 +174,6 @@ class Job:
     refuse a lower one than it has seen: `UPDATE ... SET fence = ? WHERE id = ? AND fence < ?`.
     """
 
-    # Few attempts change these. CPython creates an instance faster if it has fewer than 30 attributes.
-    _is_dropped, _dropped_at, _is_stack_logged = False, math.inf, False
-    _is_withdrawn = False  # whether the cluster is known to have taken it away
-    _reason = ""  # why the worker stopped it
-    _kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before an early report
-    _steps_end = -math.inf  # until when a step of the task library counts as running
-    _has_outcome = False  # whether its task has ended in time, and only waits for steps
-    _devices: Sequence[Any] = ()  # pairs of a resource and a device; the handler may change `resources`
-
     def __init__(self, worker: Worker, sent: Map) -> None:
         self.id: bytes = sent["id"]
         self.queue: str = sent["queue"]
@@ -201,22 +192,27 @@ class Job:
         self.has_checkpoints: bool = sent.get("has_checkpoints", False)
         self.slots: int = sent.get("slots") or 1
         self.resources: Dict[str, Union[int, List[str]]] = sent.get("resources") or {}
-        if self.resources:
-            self._devices = [(name, device) for name, grant in self.resources.items() if isinstance(grant, list)
-                             for device in grant]
+        self._devices = [(name, device) for name, grant in self.resources.items() if isinstance(grant, list)
+                         for device in grant] if self.resources else []  # the handler may change `resources`
         # The assignment does not count the delays, but they are the earlier attempts that used no retry.
         delays = self.attempt - 1 - (self.retries - self.retries_left)
         self._can_postpone = delays < RETRY_AFTERS_MAX and not self.at_most_once
         timeout_ms = sent.get("timeout_ms")
-        self._worker = worker
+        self._worker, self._is_dropped = worker, False
         self._timeout = math.inf if timeout_ms is None else timeout_ms / 1000
         self._times_out = clock() + self._timeout
         self._kill_after = (sent.get("setup") or {}).get("kill_after_ms", KILL_AFTER_MS) / 1000
         self._thread: Optional[threading.Thread] = None
         self._started_at = math.inf
+        self._dropped_at, self._is_stack_logged = math.inf, False
+        self._is_withdrawn = False  # whether the cluster is known to have taken it away
         self._lease_ms: int = sent.get("lease_ms") or LEASE_MS_MIN
+        self._reason = ""  # why the worker stopped it
         self._due = math.inf  # while it waits, when to give it back; while it stops, when to report it anyway
         self._log: Callable[[], bytes] = bytes  # the log so far, for a report that precedes the handler's return
+        self._kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before such a report
+        self._steps_end = -math.inf  # until when a step of the task library counts as running
+        self._has_outcome = False  # whether its task has ended in time, and only waits for steps
         self._incarnation = worker._incarnation
 
     def cancelled(self) -> bool:

@@ -145,30 +145,33 @@ class TaskWorker:
 
     def _run_job(self, job: Job, job_log: JobLog) -> Report:
         progress = ProgressReporter(self._client, job)
-        # Passing all of these as keywords would take a large part of an empty task's time.
-        context = Context(job.id.hex(), job.meta.get("task", ""), job.queue)
-        context.attempt = job.attempt
-        context.retries_left = job.retries_left
-        context.fence = job.fence
-        context.group = job.group
-        context.meta = visible(job.meta)
-        context.slots = job.slots
-        context.resources = job.resources
-        context._is_cancelled = job.cancelled
-        context._report_progress = progress.report
-        context._timeout_error = job._timeout_error
-        context._payload = job.payload
-        context._stored_meta = job.meta
-        context._can_postpone = job._can_postpone
-        context._retries = job.retries
-        context._counts_delays = job._counts_delays
-        context._at_most_once = job.at_most_once
-        context._store = ClusterStore(self._client, job)
-        context._kill_after = job._kill_after
-        context._is_stopping = job._is_stopping
-        context._is_overdue = job._is_overdue
-        context._note_steps = job._note_steps
-        context._keep_outcome = job._keep_outcome
+        context = Context(
+            id=job.id.hex(),
+            task=job.meta.get("task", ""),
+            queue=job.queue,
+            attempt=job.attempt,
+            retries_left=job.retries_left,
+            fence=job.fence,
+            group=job.group,
+            meta=visible(job.meta),
+            slots=job.slots,
+            resources=job.resources,
+            _is_cancelled=job.cancelled,
+            _report_progress=progress.report,
+            _timeout_error=job._timeout_error,
+            _payload=job.payload,
+            _stored_meta=job.meta,
+            _can_postpone=job._can_postpone,
+            _retries=job.retries,
+            _counts_delays=job._counts_delays,
+            _at_most_once=job.at_most_once,
+            _store=ClusterStore(self._client, job),
+            _kill_after=job._kill_after,
+            _is_stopping=job._is_stopping,
+            _is_overdue=job._is_overdue,
+            _note_steps=job._note_steps,
+            _keep_outcome=job._keep_outcome,
+        )
         try:
             outcome, error = self._attempt(job, context, job_log)
         finally:
@@ -190,8 +193,6 @@ class TaskWorker:
         if error is not None:
             release(error)
             del error  # The frames of its cause lead back to this one.
-        if outcome.error is None:
-            return Report(outcome.result, job_log.contents())
         report = Report(
             stdout=outcome.result,
             stderr=job_log.contents(),
@@ -208,8 +209,7 @@ class TaskWorker:
     ) -> tuple[Outcome, BaseException | None]:
         if context.task == RELAY_TASK:
             return relay(context, lambda: self._inputs(job)), None
-        origin = job.meta.get(ORIGIN, "")
-        if " " in origin and not origin.startswith(self._own_origin):
+        if ORIGIN in job.meta and not job.meta[ORIGIN].startswith(self._own_origin):
             label, implementation = owner_of(job.meta)
             if self._neighbours.should_leave(context.task, label, implementation):
                 error = f"the job belongs to another application ({label}): give each its own queue"
