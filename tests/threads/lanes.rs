@@ -246,6 +246,11 @@ impl<T> Iterator for Each<'_, T> {
 pub(crate) mod channel {
     use super::TrySendError;
 
+    pub(crate) fn bounded<T>(room: usize) -> (Sender<T>, super::Receiver<T>) {
+        let (sender, receiver) = super::bounded(room);
+        (Sender(sender), receiver)
+    }
+
     /// A sender whose error reports whether the channel is closed.
     #[derive(Debug)]
     pub(crate) struct Sender<T>(pub(crate) super::Sender<T>);

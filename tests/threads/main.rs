@@ -78,6 +78,7 @@ mod sessions;
     dead_code,
     unreachable_pub,
     unused_imports,
-    reason = "only a part of it is called from here"
+    unused_qualifications,
+    reason = "only a part of it is called from here, and both kinds of channel are the same"
 )]
 mod storage;
