@@ -11,11 +11,24 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import unittest
 
 from common import PACKAGE, RAFTQ, REPO, Case, run
 
 MANUAL = (REPO / "docs/install.md").read_text()
+START_TIMEOUT_S = 300
+
+
+def wait_for_port(server: subprocess.Popen[bytes], port: int) -> None:
+    """On a busy host, the node can take longer to start than a submit waits."""
+    deadline = time.monotonic() + START_TIMEOUT_S
+    while server.poll() is None and time.monotonic() < deadline:
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)) == 0:
+                return
+        time.sleep(0.1)
+    raise AssertionError(f"no node listens on port {port}; exit code: {server.returncode}")
 
 
 class FirstTask(Case):
@@ -56,6 +69,7 @@ class FirstTask(Case):
         line = [*shell, f"exec {dev} --port {port}"]
         with subprocess.Popen(line, cwd=project, env=os.environ | env, process_group=0) as server:
             try:
+                wait_for_port(server, port)
                 self.assertEqual(run(*shell, submit, cwd=project, env=env), "5\n")
             finally:
                 os.killpg(server.pid, signal.SIGINT)
