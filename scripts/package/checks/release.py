@@ -169,7 +169,12 @@ class Arm(Release):
                 self.run_jobs_and_compare(cluster, leader)
 
     def run_jobs_and_compare(self, cluster: Cluster, leader: int) -> None:
-        until("a transfer", lambda: cluster.call("cluster", "transfer", leader).returncode == 0)
+        def has_transferred() -> bool:
+            # The transfer is rejected if the node already leads.
+            cluster.call("cluster", "transfer", "--to", leader)
+            return cluster.call("cluster", "leader").stdout.strip() == str(leader)
+
+        until(f"node {leader} leads", has_transferred)
         for job in range(JOBS):
             self.assertEqual(cluster.cli("submit", "--wait", "--", "echo", job), str(job))
         floor = int(cluster.query("cluster", "status")[0]["commit_index"])
