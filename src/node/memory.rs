@@ -262,6 +262,7 @@ pub fn fit(limit_bytes: u64, config: &mut Config, raft: &mut RaftConfig) {
         &mut raft.uncommitted_bytes_max,
         &mut raft.inflight_bytes_max,
         &mut raft.persist_bytes_max,
+        &mut raft.apply_read_bytes_max,
     ] {
         *bytes_max = window.min(*bytes_max);
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
-use crate::raft::config::WINDOW_APPLIED_BYTES_MAX;
+use crate::raft::config::{PERSIST_ENTRIES_MAX, WINDOW_APPLIED_BYTES_MAX};
 use crate::raft::core::Raft;
 use crate::raft::effects::ReadLog;
 use crate::raft::fingerprint::hash_entries;
@@ -85,10 +85,11 @@ impl Raft {
         }
         let token = self.number();
         self.applying.read = Some(token);
+        let most = Index(self.applied_index.0.saturating_add(PERSIST_ENTRIES_MAX as u64));
         self.out.read_log.push(ReadLog {
             token,
             from: self.applied_index.next(),
-            to: applicable.min(self.log.window_first().prev()),
+            to: applicable.min(self.log.window_first().prev()).min(most),
             bytes_max: self.config.apply_read_bytes_max,
         });
     }

@@ -96,8 +96,9 @@ pub const APPLY_ENTRIES_MAX: usize = 256;
 /// Maximum bytes applied in one turn. A single entry may exceed it.
 pub const APPLY_BYTES_MAX: usize = 128 << 10;
 
-/// Maximum bytes in one disk read of entries to apply. A single entry may exceed it.
-pub const APPLY_READ_BYTES_MAX: usize = 512 << 10;
+/// Maximum bytes in one disk read of entries to apply. A single entry may exceed it. A disk batch
+/// has one checksum, so smaller reads would each read and verify the whole batch again.
+pub const APPLY_READ_BYTES_MAX: usize = PERSIST_BYTES_MAX;
 
 /// Maximum entries in one disk batch.
 pub const PERSIST_ENTRIES_MAX: usize = 16_384;

@@ -13,6 +13,7 @@ mod paper;
 mod quorum;
 mod random;
 mod reads;
+mod replay;
 mod rules_log;
 mod rules_more;
 mod rules_votes;
