@@ -7,20 +7,21 @@ use std::sync::Arc;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, Args, Command, CommandFactory, FromArgMatches};
 use rustix::process::getpid;
 use signal_hook::consts::SIGHUP;
 
 use crate::cli::batches::{BatchArgs, BatchVerb};
 use crate::cli::config::flags;
 use crate::cli::cron::{CronCommand, CronOptions};
+use crate::cli::foreground::RunArgs;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
-use crate::cli::submit::placement::warn_about_needs;
+use crate::cli::submit::placement::{SubmitOptions, warn_about_needs};
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::own_attempt::own_attempt;
-use crate::cli::{CommandLine, MainCommand, backup, dispatch, help};
+use crate::cli::{CommandLine, GlobalArgs, MainCommand, backup, dispatch, help};
 use crate::jobs::terminal::printable;
 use crate::node::journal;
 use crate::worker::guard::reset_inherited_signals;
@@ -99,12 +100,24 @@ fn limit_executor(verb: &MainCommand) {
 }
 
 fn parse(args: &[OsString]) -> Result<CommandLine, clap::Error> {
-    let matches = CommandLine::command()
-        .try_get_matches_from(args)
+    let matches = match_new_job(args)
+        .map_or_else(|| CommandLine::command().try_get_matches_from(args), Ok)
         .map_err(|error| help::improve(error, args, CommandLine::command()))?;
     warn_about_needs(&matches);
     CommandLine::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut CommandLine::command()))
+}
+
+/// Matches a valid `run` or `submit` without the grammar of the other subcommands, which would be
+/// half of the process's work. Scripts call these two once per job.
+fn match_new_job(args: &[OsString]) -> Option<ArgMatches> {
+    let subcommand = args.iter().find_map(|word| match word.to_str()? {
+        "run" => Some(RunArgs::augment_args(Command::new("run"))),
+        "submit" => Some(SubmitOptions::augment_args(Command::new("submit"))),
+        _ => None,
+    })?;
+    let grammar = GlobalArgs::augment_args(Command::new("raftq")).subcommand_required(true);
+    grammar.subcommand(subcommand).try_get_matches_from(args).ok()
 }
 
 /// Prints a note if `--timeout` stands among the options of a new job, which it does not limit.
@@ -241,4 +254,33 @@ impl log::Log for PrintableLog {
     }
 
     fn flush(&self) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_grammar_agrees_with_the_whole_one() {
+        let parsed = |matches| format!("{:?}", CommandLine::from_arg_matches(&matches).unwrap());
+        for (line, is_new_job) in [
+            ("raftq run -- submit --json", true),
+            ("raftq --timeout 3s run --addrs a:1 --queue submit --need gpu=1 -- true", true),
+            ("raftq --json submit --here --array 1-3 --queue q{index} -- run", true),
+            ("raftq submit --payload run --timeout 1s --wait", true),
+            ("raftq dev -- raftq run -- true", false),
+            ("raftq bench submit", false),
+            ("raftq help run", false),
+            ("raftq --version run -- true", false),
+            ("raftq submit -h", false),
+            ("raftq run --wait -- true", false),
+            ("raftq run", false),
+            ("run --json", false),
+        ] {
+            let args: Vec<OsString> = line.split(' ').map(Into::into).collect();
+            let whole = is_new_job.then(|| CommandLine::command().try_get_matches_from(&args));
+            let expected = whole.map(Result::unwrap).map(parsed);
+            assert_eq!(match_new_job(&args).map(parsed), expected, "{line}");
+        }
+    }
 }
