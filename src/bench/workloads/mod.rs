@@ -97,7 +97,8 @@ fn submit(job: Job, number: u32) -> Request {
 fn submit_all(cluster: &mut Cluster, job: &Job, together: u32) -> u32 {
     let submits = |numbers: Range<u32>| numbers.map(|n| submit(job.clone(), OTHER_QUEUES + n));
     for turn in 0..UNITS / together {
-        cluster.send(&submits(turn * together..(turn + 1) * together).collect::<Vec<_>>());
+        let requests: Vec<_> = submits(turn * together..(turn + 1) * together).collect();
+        assert_eq!(cluster.send(&requests).len(), requests.len(), "every submit gets a response");
     }
     UNITS
 }
