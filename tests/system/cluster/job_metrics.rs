@@ -143,3 +143,16 @@ fn task_names_are_escaped_and_bounded() {
     assert_eq!(totals(&page, "(other)", "(other)")[1], 2.0);
     assert_eq!(values(&page, "raftq_attempts_failed_total").len(), 501);
 }
+
+#[test]
+fn open_metrics_reveal_no_task_name() {
+    let cluster = Cluster::start("job metrics", 1, &["--slots", "0", "--open-metrics"]);
+    expire(&cluster, ["payroll"]);
+    assert!(scrape(&cluster, 1, &[]).contains("payroll"));
+    // A proxy's header turns off the trust in the caller's uid.
+    let page = until("the queue metrics", || {
+        let page = http::request(cluster.addr(1), "GET", "/metrics", &["Via: proxy"], "").text();
+        page.contains("queue=\"default\"").then_some(page)
+    });
+    assert!(!page.contains("payroll") && !page.contains(FINISHED), "{page}");
+}
