@@ -3,10 +3,12 @@
 use std::fs;
 use std::path::PathBuf;
 
+use clap::Parser;
+use raftq::cli::{Cli, Verb, node};
 use raftq::jobs::command::Limits;
 use raftq::jobs::job::{Body, NewJob};
 use raftq::jobs::options::Options;
-use raftq::node::memory::{Lookout, check_load};
+use raftq::node::memory::{Lookout, check_load, fit};
 use raftq::queue::machine::Machine;
 use raftq::raft::core::{Boot, Config as RaftConfig};
 use raftq::raft::message::{Configuration, Voter};
@@ -134,6 +136,22 @@ fn oversized_load_aborts_with_required_memory() {
     let why = check_load(&before, &now, 50, 100).unwrap_err();
     // 59 MiB for each half, 4 MiB already in use, and 12 MiB of working memory.
     assert!(why.contains("about 134 MiB are needed") && why.contains("limit of 64 MiB"), "{why}");
+}
+
+#[test]
+fn raft_buffers_shrink_with_the_memory_limit() {
+    let cli = Cli::try_parse_from("raftq node --listen h:1 --data d".split(' ')).unwrap();
+    let Verb::Node(args) = cli.verb else { panic!("{:?}", cli.verb) };
+    let mut raft = RaftConfig::new(NodeId(1));
+    fit(64 * MIB, &mut node::config(args), &mut raft);
+    // The debug text lists every field, including any that is added later.
+    let fields = format!("{raft:#?}");
+    let limits: Vec<&str> = fields.lines().filter(|line| line.contains("bytes_max: ")).collect();
+    assert!(limits.len() >= 7, "{fields}");
+    for line in limits {
+        let bytes: u64 = line.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap();
+        assert!(bytes <= 4 * MIB, "{line}");
+    }
 }
 
 // The leader's reaction.
