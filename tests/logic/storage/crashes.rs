@@ -17,6 +17,7 @@ use raftq::storage::snapshot::{SnapshotFile, Snapshots, Source};
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
 
+use super::support::{last_events, next_event};
 use crate::size::sample_or_full;
 
 const NODE: NodeId = NodeId(1);
@@ -61,7 +62,7 @@ impl Node {
     fn persist(&self, batch: Persist) -> bool {
         let wanted = batch.seq;
         self.opened.storage.persist(batch);
-        match self.events.recv().unwrap() {
+        match next_event(&self.events) {
             Event::Persisted { seq, .. } => {
                 assert_eq!(seq, wanted);
                 true
@@ -73,7 +74,7 @@ impl Node {
 
     fn write_snapshot(&self, index: u64) -> bool {
         self.opened.storage.write_snapshot(meta(index), image(index));
-        match self.events.recv().unwrap() {
+        match next_event(&self.events) {
             Event::SnapshotWritten { .. } => true,
             Event::Failed { .. } => false,
             event => panic!("{event:?}"),
@@ -82,7 +83,7 @@ impl Node {
 
     fn release(&self, index: u64) -> bool {
         self.opened.storage.release(Index(index));
-        match self.events.recv().unwrap() {
+        match next_event(&self.events) {
             Event::Released { .. } => true,
             Event::Failed { .. } => false,
             event => panic!("{event:?}"),
@@ -92,7 +93,7 @@ impl Node {
     /// Stops the threads and returns their remaining events.
     fn stop(self) -> Vec<Event> {
         drop(self.opened);
-        self.events.iter().collect()
+        last_events(&self.events)
     }
 }
 

@@ -15,6 +15,8 @@ use raftq::storage::log::Options;
 use raftq::storage::threads::{Event, Opened, Recovered, Storage, open};
 use raftq::types::{DirId, Index, NodeId, Term};
 
+use super::support::{last_events, next_event};
+
 const NODE: NodeId = NodeId(3);
 
 /// A temporary directory that is removed on drop.
@@ -64,7 +66,7 @@ impl Node {
     /// Drops the handle and waits for all threads to exit.
     fn stop(self) {
         drop(self.storage);
-        for event in self.events {
+        for event in last_events(&self.events) {
             assert!(!matches!(event, Event::Failed { .. }), "{event:?}");
         }
     }
@@ -72,7 +74,7 @@ impl Node {
     fn persist(&self, batch: Persist) {
         let wanted = batch.seq;
         self.storage.persist(batch);
-        let event = self.events.recv().unwrap();
+        let event = next_event(&self.events);
         assert!(matches!(event, Event::Persisted { seq, .. } if seq == wanted), "{event:?}");
     }
 
@@ -310,7 +312,7 @@ fn handle_persists_reads_releases_and_writes_snapshots() {
 
     let read = ReadLog { token: 9, from: Index(5), to: Index(50), bytes_max: 1 << 20 };
     node.storage.read_log(read);
-    match node.events.recv().unwrap() {
+    match next_event(&node.events) {
         Event::LogRead { token: 9, result: Ok(found) } => {
             assert_eq!(found, (5..=50).map(entry).collect::<Vec<_>>());
         }
@@ -333,19 +335,19 @@ fn handle_persists_reads_releases_and_writes_snapshots() {
         let _still = held;
     };
     node.storage.write_snapshot(meta(40), Box::new(source));
-    let event = node.events.recv().unwrap();
+    let event = next_event(&node.events);
     assert!(matches!(&event, Event::SnapshotWritten { meta, .. } if meta.index == Index(40)));
     assert_eq!(drops.recv().unwrap().as_deref(), Some("disk-snapshot"));
 
     node.storage.release(Index(40));
-    let first = match node.events.recv().unwrap() {
+    let first = match next_event(&node.events) {
         Event::Released { first_index } => first_index,
         event => panic!("{event:?}"),
     };
     assert!(first > Index(10) && first <= Index(41), "{first}");
     assert!(node.storage.log_bytes() < before);
     node.storage.read_log(ReadLog { token: 10, ..read });
-    let event = node.events.recv().unwrap();
+    let event = next_event(&node.events);
     let gone = matches!(&event, Event::LogRead { token: 10, result: Err(gone) } if gone.first_index == first);
     assert!(gone, "{event:?}");
     node.stop();
@@ -374,9 +376,9 @@ fn log_without_the_snapshot_it_continues_is_refused() {
         meta(50),
         Box::new(|each: &mut dyn FnMut(&[u8]) -> bool| assert!(each(b"all"))),
     );
-    assert!(matches!(node.events.recv().unwrap(), Event::SnapshotWritten { .. }));
+    assert!(matches!(next_event(&node.events), Event::SnapshotWritten { .. }));
     node.storage.release(Index(50));
-    assert!(matches!(node.events.recv().unwrap(), Event::Released { .. }));
+    assert!(matches!(next_event(&node.events), Event::Released { .. }));
     node.stop();
     for snapshot in files(&scratch.data(), "snap-") {
         fs::remove_file(snapshot).unwrap();

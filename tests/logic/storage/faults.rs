@@ -7,11 +7,14 @@ use raftq::raft::effects::Persist;
 use raftq::raft::message::{Configuration, Entry, EntryKind, HardState, SnapshotMeta};
 use raftq::storage::disk::memory::{Fault, Memory};
 use raftq::storage::error::OpenError;
+use raftq::storage::format::{Found, Place, read};
 use raftq::storage::identity;
-use raftq::storage::log::Options;
-use raftq::storage::snapshot::{SnapshotFile, Snapshots};
+use raftq::storage::log::{Options, segment_name};
+use raftq::storage::snapshot::{SnapshotFile, Snapshots, UNFINISHED};
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
+
+use super::support::{last_events, next_event};
 
 const NODE: NodeId = NodeId(1);
 
@@ -60,7 +63,7 @@ fn fill_with(
 ) -> (u64, Option<String>) {
     for seq in 1..=count {
         opened.storage.persist(batch(seq));
-        match events.recv().unwrap() {
+        match next_event(events) {
             Event::Persisted { seq: done, .. } => assert_eq!(done, seq),
             Event::Failed { what } => return (seq - 1, Some(what)),
             event => panic!("{event:?}"),
@@ -72,7 +75,7 @@ fn fill_with(
 /// Stops the threads and returns their remaining events.
 fn stop((opened, events): Started) -> Vec<Event> {
     drop(opened);
-    events.iter().collect()
+    last_events(&events)
 }
 
 #[test]
@@ -86,9 +89,8 @@ fn disk_failure_is_reported_once_and_stops_acknowledgements() {
             let (acknowledged, word) = fill(&started, 20);
             if let Some(word) = &word {
                 failures += 1;
-                // If this thread stalls, the idle log is sealed, and the fault may hit that write.
-                let expected = ["the log cannot be written", "the log cannot be sealed"];
-                assert!(expected.into_iter().any(|prefix| word.starts_with(prefix)), "{word}");
+                let is_expected = word.starts_with("the log cannot be written");
+                assert!(is_expected || is_seal_failure(word), "{word}");
                 // The thread has exited, so later requests must fail.
                 started.0.storage.persist(batch(acknowledged + 2));
                 started.0.storage.release(Index(1));
@@ -117,6 +119,20 @@ fn batch_of(bytes: usize) -> impl Fn(u64) -> Persist {
     move |seq| Persist { entries: vec![Entry { data: data.clone(), ..entry(seq) }], ..batch(seq) }
 }
 
+/// Counts the log's records: one for each append, and one for each seal of the idle log.
+fn count_records(disk: &Memory) -> u64 {
+    let (salt, mut count) = (identity::load(disk).unwrap().salt, 0);
+    for segment in 0.. {
+        let Some(bytes) = disk.bytes_of(&segment_name(segment)) else { break };
+        let mut rest = bytes.as_slice();
+        while let Found::Record(record) = read(rest, Place { salt, segment }) {
+            rest = rest.split_at(record.len()).1;
+            count += 1;
+        }
+    }
+    count
+}
+
 #[test]
 fn segments_are_zeroed_unless_appends_are_large() {
     // Zeroing a segment of 4 MiB takes 16 writes. The log needs eight more segments.
@@ -126,7 +142,8 @@ fn segments_are_zeroed_unless_appends_are_large() {
         let before = disk.calls();
         assert_eq!(fill_with(&started, count, batch_of(bytes)), (count, None));
         stop(started);
-        disk.calls() - before - 2 * count
+        // Each record takes one write and one sync.
+        disk.calls() - before - 2 * count_records(&disk)
     };
     assert!(calls_for_segments(BULK_BYTES - 200) > 8 * 16);
     assert!(calls_for_segments(BULK_BYTES) < 8 * 16);
@@ -183,64 +200,130 @@ fn first_start_that_is_cut_off_anywhere_can_be_made_again() {
     assert!(cuts > 10, "{cuts} cuts");
 }
 
-/// Writes a snapshot and releases the log that it covers. Returns the failure, if any.
-fn compact((opened, events): &Started, index: u64) -> Option<String> {
+fn request_snapshot((opened, _): &Started, index: u64) {
     let source = move |each: &mut dyn FnMut(&[u8]) -> bool| {
         (0..22).take_while(|_| each(&[7; 50_000])).for_each(drop);
     };
     opened.storage.write_snapshot(meta(index), Box::new(source));
-    match events.recv().unwrap() {
+}
+
+fn write_snapshot(started: &Started, index: u64) -> Result<(), String> {
+    request_snapshot(started, index);
+    match next_event(&started.1) {
         Event::SnapshotWritten { meta, .. } => assert_eq!(meta.index, Index(index)),
-        Event::Failed { what } => return Some(what),
+        Event::Failed { what } => return Err(what),
         event => panic!("{event:?}"),
     }
+    Ok(())
+}
+
+fn release((opened, events): &Started, index: u64) -> Result<(), String> {
     opened.storage.release(Index(index));
-    match events.recv().unwrap() {
+    match next_event(events) {
         Event::Released { first_index } => assert!(first_index <= Index(index + 1)),
-        Event::Failed { what } => return Some(what),
+        Event::Failed { what } => return Err(what),
         event => panic!("{event:?}"),
     }
-    None
+    Ok(())
+}
+
+fn compact(started: &Started, index: u64) -> Result<(), String> {
+    write_snapshot(started, index).and_then(|()| release(started, index))
+}
+
+/// Starts with twelve entries, of which a snapshot covers six.
+fn start_compacted(disk: &Memory) -> Started {
+    let started = start(disk).unwrap();
+    assert_eq!(fill(&started, 12), (12, None));
+    assert_eq!(compact(&started, 6), Ok(()));
+    started
+}
+
+/// Checks that all twelve entries survive a crash and both kinds of power cut. Returns the index of
+/// the snapshot that each restart loads.
+fn recovered_snapshots(disk: &Memory, seed: u64, what: &str) -> [u64; 3] {
+    [disk.copy(), disk.after_power_cut(), disk.after_torn_power_cut(seed)].map(|after| {
+        let (again, events) = start(&after).unwrap();
+        let recovered = &again.recovered;
+        assert_eq!(recovered.last_index, Index(12), "{what}");
+        assert_eq!(recovered.hard_state.term, Term(12), "{what}");
+        let mut records = 0;
+        let mut push = |record: &Placed<'_>| {
+            records += usize::from(record.bytes == [7; 50_000]);
+            Ok(())
+        };
+        let loaded =
+            again.storage.snapshots().load(recovered.first_index, &mut push).unwrap().unwrap();
+        assert_eq!(records, 22, "{what}");
+        assert!(recovered.first_index <= loaded.index.next(), "{what}");
+        stop((again, events));
+        loaded.index.0
+    })
 }
 
 #[test]
 fn compaction_that_is_cut_off_anywhere_leaves_a_log_and_a_snapshot_that_meet() {
     let mut failures = 0;
-    for fault in [Fault::Cut, Fault::Io, Fault::Full] {
+    for fault in [Fault::Cut, Fault::Io] {
         for call in 0..60 {
-            let disk = Memory::default();
-            let started = start(&disk).unwrap();
-            assert_eq!(fill(&started, 12), (12, None));
-            assert_eq!(compact(&started, 6), None);
+            let (disk, what) = (Memory::default(), format!("{fault:?} at {call}"));
+            let started = start_compacted(&disk);
             disk.fail_at(call, fault);
-            let word = compact(&started, 11);
+            let compacted = compact(&started, 11);
             stop(started);
-            for after in [disk.copy(), disk.after_power_cut(), disk.after_torn_power_cut(call)] {
-                let what = format!("{fault:?} at {call}");
-                let (again, events) = start(&after).unwrap();
-                let recovered = &again.recovered;
-                assert_eq!(recovered.last_index, Index(12), "{what}");
-                assert_eq!(recovered.hard_state.term, Term(12), "{what}");
-                let snapshots = again.storage.snapshots();
-                let mut records = 0;
-                let mut push = |record: &Placed<'_>| {
-                    records += usize::from(record.bytes == [7; 50_000]);
-                    Ok(())
-                };
-                let loaded = snapshots.load(recovered.first_index, &mut push).unwrap().unwrap();
-                assert_eq!(records, 22, "{what}");
-                assert!(loaded.index == Index(6) || loaded.index == Index(11), "{what}");
-                assert!(recovered.first_index <= loaded.index.next(), "{what}");
-                drop(snapshots);
-                stop((again, events));
+            for index in recovered_snapshots(&disk, call, &what) {
+                assert!(index == 6 || index == 11, "{what}");
             }
-            if word.is_none() {
+            if compacted.is_ok() {
                 break;
             }
             failures += 1;
         }
     }
     assert!(failures > 20, "{failures} failures");
+}
+
+/// An idle log is sealed on a timer, so that write can meet the fault of any test.
+fn is_seal_failure(what: &str) -> bool {
+    what.starts_with("the log cannot be sealed")
+}
+
+#[test]
+fn snapshot_that_does_not_fit_is_postponed() {
+    for call in 0..60 {
+        let (disk, what) = (Memory::default(), format!("full at {call}"));
+        let started = start_compacted(&disk);
+        disk.fail_at(call, Fault::Full);
+        request_snapshot(&started, 11);
+        // A postponed snapshot has no event to wait for, but the thread finishes it before it exits.
+        let mut newest = 6;
+        for event in stop(started) {
+            match event {
+                Event::SnapshotWritten { meta, .. } => newest = meta.index.0,
+                Event::Failed { what } if is_seal_failure(&what) => {}
+                event => panic!("{what}: {event:?}"),
+            }
+        }
+        assert!(disk.bytes_of(UNFINISHED).is_none(), "{what}: the partial file keeps its space");
+        assert_eq!(recovered_snapshots(&disk, call, &what), [newest; 3], "{what}");
+        if newest == 11 {
+            return assert!(call > 2, "only {call} snapshots were postponed");
+        }
+    }
+    panic!("no snapshot was written");
+}
+
+#[test]
+fn release_needs_no_free_space() {
+    let disk = Memory::default();
+    let started = start_compacted(&disk);
+    assert_eq!(write_snapshot(&started, 11), Ok(()));
+    disk.fail_at(0, Fault::Full);
+    if let Err(what) = release(&started, 11) {
+        assert!(is_seal_failure(&what), "{what}");
+    }
+    stop(started);
+    assert_eq!(recovered_snapshots(&disk, 0, "released"), [11; 3]);
 }
 
 #[test]
@@ -282,7 +365,7 @@ fn thread_of_the_disk_that_panics_stops_the_node() {
         meta(1),
         Box::new(|_each: &mut dyn FnMut(&[u8]) -> bool| panic!("an image that is broken")),
     );
-    let event = events.recv_timeout(std::time::Duration::from_secs(20)).unwrap();
+    let event = next_event(&events);
     let Event::Failed { what } = event else { panic!("{event:?}") };
     assert!(what.contains("panicked"), "{what}");
 }

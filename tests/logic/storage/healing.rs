@@ -1,6 +1,8 @@
 //! Healing moves damaged files aside and resumes after a crash. It deletes nothing, and the mark
 //! that prevents voting is written first and stays until Raft clears it.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use raftq::raft::effects::Persist;
@@ -13,6 +15,8 @@ use raftq::storage::identity::{self, Identity, Mark};
 use raftq::storage::log::Options;
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
+
+use super::support::{last_events, next_event};
 
 const NODE: NodeId = NodeId(1);
 
@@ -32,11 +36,12 @@ fn start(disk: &Memory) -> Result<Started, OpenError> {
     let (out, events) = bounded(64);
     let opened = open_on(disk.clone(), load(disk)?, None, &options(), out)?;
     // Load the snapshot as the node does, because a damaged snapshot also fails startup.
-    let snapshots = opened.storage.snapshots();
-    match snapshots.load(opened.storage.log_first(), &mut |_record| Ok(())) {
-        Ok(_) => Ok((opened, events)),
-        Err(error) => Err(OpenError::Contradiction(error.to_string())),
+    let loaded = opened.storage.snapshots().load(opened.storage.log_first(), &mut |_record| Ok(()));
+    if let Err(error) = loaded {
+        stop((opened, events));
+        return Err(OpenError::Contradiction(error.to_string()));
     }
+    Ok((opened, events))
 }
 
 /// Starts with healing enabled.
@@ -53,7 +58,7 @@ fn entry(index: u64) -> Entry {
 
 fn persist((opened, events): &Started, batch: Persist) {
     opened.storage.persist(batch);
-    match events.recv().unwrap() {
+    match next_event(events) {
         Event::Persisted { .. } => {}
         event => panic!("{event:?}"),
     }
@@ -77,14 +82,14 @@ fn write_snapshot((opened, events): &Started, index: u64) {
         (0..3).take_while(|_| each(&[7; 500])).for_each(drop);
     };
     opened.storage.write_snapshot(meta, Box::new(source));
-    assert!(matches!(events.recv().unwrap(), Event::SnapshotWritten { .. }));
+    assert!(matches!(next_event(events), Event::SnapshotWritten { .. }));
     opened.storage.release(Index(index));
-    assert!(matches!(events.recv().unwrap(), Event::Released { .. }));
+    assert!(matches!(next_event(events), Event::Released { .. }));
 }
 
 fn stop((opened, events): Started) {
     drop(opened);
-    events.iter().for_each(drop);
+    last_events(&events);
 }
 
 /// Creates a directory with a snapshot, log segments and a hard state.
@@ -106,6 +111,12 @@ fn bytes(disk: &Memory, name: &str) -> Vec<u8> {
 
 fn named(disk: &Memory, prefix: &str) -> Vec<String> {
     disk.list().unwrap().into_iter().filter(|name| name.starts_with(prefix)).collect()
+}
+
+/// Returns the contents of the log segments and snapshots, by name.
+fn data_files(disk: &Memory) -> BTreeMap<String, Vec<u8>> {
+    let names = [named(disk, "log-"), named(disk, "snap-")].concat();
+    names.into_iter().map(|name| (name.clone(), bytes(disk, &name))).collect()
 }
 
 fn flip(disk: &Memory, name: &str, at: usize) {
@@ -198,11 +209,7 @@ fn damage_is_named_and_set_aside_and_the_identity_stays() {
         let file = damage(&disk);
         let told = find_damage(&disk, before).unwrap().unwrap_or_else(|| panic!("{what}: unseen"));
         assert!(told.contains(&file), "{what}: {told}");
-        let moved: Vec<(String, Vec<u8>)> = ["log-", "snap-"]
-            .iter()
-            .flat_map(|prefix| named(&disk, prefix))
-            .map(|name| (name.clone(), bytes(&disk, &name)))
-            .collect();
+        let moved = data_files(&disk);
         let (started, aside) = heal(&disk).unwrap();
         let aside = aside.unwrap();
         assert_eq!(aside.into, "damaged-1", "{what}");
@@ -227,11 +234,7 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
         loop {
             let disk = used();
             damage(&disk);
-            let files: Vec<Vec<u8>> = ["log-", "snap-"]
-                .iter()
-                .flat_map(|prefix| named(&disk, prefix))
-                .map(|name| bytes(&disk, &name))
-                .collect();
+            let files = data_files(&disk);
             disk.fail_at(call, Fault::Cut);
             let whole = match heal(&disk) {
                 Ok((started, _)) => {
@@ -245,6 +248,10 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
                 // With healing disabled, startup resumes a heal that has started, and otherwise
                 // still fails.
                 let mark = identity::load(&after).unwrap().mark;
+                if mark == Mark::Whole {
+                    assert!(data_files(&after) == files, "{what} at {call}: a file has changed");
+                }
+                let mut files = files.clone();
                 match start(&after) {
                     Ok(started) => {
                         assert_ne!(mark, Mark::Whole, "{what} at {call}");
@@ -253,6 +260,11 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
                     }
                     Err(error) => {
                         assert_eq!(mark, Mark::Whole, "{what} at {call}: {error}");
+                        // A start that is slow to find a damaged snapshot seals the idle log first.
+                        let found = data_files(&after);
+                        let is_kept = files.keys().all(|name| found.contains_key(name));
+                        assert!(is_kept, "{what} at {call}: a failed start removed a file");
+                        files = found;
                         let (started, aside) = heal(&after).unwrap();
                         assert!(aside.is_some() && started.0.recovered.healing);
                         stop(started);
@@ -264,7 +276,7 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
                         .iter()
                         .map(|name| bytes(&after, name))
                         .collect();
-                    for file in &files {
+                    for file in files.values() {
                         assert!(kept.contains(file), "{what} at {call}: a file is gone");
                     }
                 }
@@ -312,7 +324,7 @@ fn healing_mark_is_cleared_with_its_batch() {
         fill(&started, 5);
         disk.fail_at(calls, Fault::Cut);
         started.0.storage.persist(Persist { seq: 6, healed: true, ..Persist::default() });
-        let done = matches!(started.1.recv().unwrap(), Event::Persisted { .. });
+        let done = matches!(next_event(&started.1), Event::Persisted { .. });
         stop(started);
         for after in [disk.after_power_cut(), disk.after_torn_power_cut(calls)] {
             let again = start(&after).unwrap();

@@ -15,6 +15,8 @@ use raftq::storage::snapshot::SnapshotFile;
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{ClusterId, Index, Level, NodeId, Term};
 
+use super::support::{last_events, next_event};
+
 fn options() -> Options {
     Options { segment_bytes: 4096, log_keep_bytes: 0 }
 }
@@ -26,7 +28,7 @@ fn start(disk: &Memory, identity: Identity) -> (Opened<Memory>, Receiver<Event>)
 
 fn stop((opened, events): (Opened<Memory>, Receiver<Event>)) {
     drop(opened);
-    events.iter().for_each(drop);
+    last_events(&events);
 }
 
 fn at_level(level: Level) -> Configuration {
@@ -72,7 +74,7 @@ fn directory_is_closed_to_older_programs_before_the_level_is_written() {
     let disk = Memory::default();
     let node = start(&disk, identity::make(&disk, NodeId(1)).unwrap());
     node.0.storage.persist(batch(Level::FIRST));
-    assert!(matches!(node.1.recv().unwrap(), Event::Persisted { .. }));
+    assert!(matches!(next_event(&node.1), Event::Persisted { .. }));
     assert_eq!(format(&disk), 3, "an older program may come back");
     stop(node);
     let identity = identity::load(&disk).unwrap();
@@ -82,7 +84,7 @@ fn directory_is_closed_to_older_programs_before_the_level_is_written() {
         let node = start(&cut, identity);
         cut.fail_at(call, Fault::Cut);
         node.0.storage.persist(batch(Level(2)));
-        let is_written = matches!(node.1.recv().unwrap(), Event::Persisted { .. });
+        let is_written = matches!(next_event(&node.1), Event::Persisted { .. });
         stop(node);
         let after = cut.after_power_cut();
         let level = identity::load(&after).unwrap().level;
@@ -118,7 +120,7 @@ fn directory_of_a_newer_program_is_called_that_and_left_alone() {
     let disk = Memory::default();
     let node = start(&disk, identity::make(&disk, NodeId(1)).unwrap());
     node.0.storage.persist(batch(Level(2)));
-    node.1.recv().unwrap();
+    next_event(&node.1);
     stop(node);
     let place = |bytes: &[u8], key: &[u8]| {
         bytes.windows(key.len()).position(|window| window == key).unwrap() + key.len()
@@ -153,7 +155,7 @@ fn unknown_kind_of_entry_in_the_log_is_a_newer_programs() {
     let disk = Memory::default();
     let node = start(&disk, identity::make(&disk, NodeId(1)).unwrap());
     node.0.storage.persist(batch(Level::FIRST));
-    node.1.recv().unwrap();
+    next_event(&node.1);
     stop(node);
     let identity = identity::load(&disk).unwrap();
     let name = disk_name(&disk);
