@@ -13,6 +13,7 @@
 
 pub mod binary;
 pub mod certificates;
+pub mod disk_events;
 pub mod gate;
 pub mod harness;
 pub mod hosts;

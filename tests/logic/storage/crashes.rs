@@ -17,8 +17,8 @@ use raftq::storage::snapshot::{SnapshotFile, Snapshots, Source};
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
 
-use super::support::{last_events, next_event};
 use crate::size::sample_or_full;
+use crate::support::disk_events::{last_events, next_event};
 
 const NODE: NodeId = NodeId(1);
 
@@ -282,7 +282,6 @@ fn recycled_segments_survive_crashes() {
             }
             let mut parked = disk.list().unwrap();
             parked.retain(|name| name.starts_with("log.tmp-"));
-            let is_parked = |name: &String| parked.contains(name);
             for index in 13..=24 {
                 promise.last_max = index;
                 if !node.persist(batch(index)) {
@@ -290,11 +289,10 @@ fn recycled_segments_survive_crashes() {
                 }
                 promise.last = index;
             }
-            // All released files have been reused.
-            assert!(
-                !parked.is_empty() && !disk.list().unwrap().iter().any(is_parked),
-                "{parked:?}"
-            );
+            // Three files were released, or more if seals of the idle log have taken up space.
+            let names = disk.list().unwrap();
+            let reused = parked.iter().filter(|name| !names.contains(name)).count();
+            assert!(reused >= 3, "{reused} of {parked:?} were reused");
             true
         },
     );

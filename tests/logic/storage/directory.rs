@@ -15,7 +15,7 @@ use raftq::storage::log::Options;
 use raftq::storage::threads::{Event, Opened, Recovered, Storage, open};
 use raftq::types::{DirId, Index, NodeId, Term};
 
-use super::support::{last_events, next_event};
+use crate::support::disk_events::{last_events, next_event};
 
 const NODE: NodeId = NodeId(3);
 

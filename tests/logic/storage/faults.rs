@@ -14,7 +14,7 @@ use raftq::storage::snapshot::{SnapshotFile, Snapshots, UNFINISHED};
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
 
-use super::support::{last_events, next_event};
+use crate::support::disk_events::{last_events, next_event};
 
 const NODE: NodeId = NodeId(1);
 
@@ -139,11 +139,12 @@ fn segments_are_zeroed_unless_appends_are_large() {
     let calls_for_segments = |bytes| {
         let (disk, count) = (Memory::default(), 520);
         let started = start_with(&disk, &Options { segment_bytes: 4 << 20, ..options() }).unwrap();
-        let before = disk.calls();
+        // Each record takes one write and one sync.
+        let other_calls = || disk.calls() - 2 * count_records(&disk);
+        let before = other_calls();
         assert_eq!(fill_with(&started, count, batch_of(bytes)), (count, None));
         stop(started);
-        // Each record takes one write and one sync.
-        disk.calls() - before - 2 * count_records(&disk)
+        other_calls() - before
     };
     assert!(calls_for_segments(BULK_BYTES - 200) > 8 * 16);
     assert!(calls_for_segments(BULK_BYTES) < 8 * 16);
@@ -288,6 +289,13 @@ fn is_seal_failure(what: &str) -> bool {
     what.starts_with("the log cannot be sealed")
 }
 
+/// Stops the threads, and checks that nothing but a seal has failed.
+fn stop_intact(started: Started) {
+    for event in stop(started) {
+        assert!(matches!(&event, Event::Failed { what } if is_seal_failure(what)), "{event:?}");
+    }
+}
+
 #[test]
 fn snapshot_that_does_not_fit_is_postponed() {
     for call in 0..60 {
@@ -318,11 +326,13 @@ fn release_needs_no_free_space() {
     let disk = Memory::default();
     let started = start_compacted(&disk);
     assert_eq!(write_snapshot(&started, 11), Ok(()));
+    let before = started.0.storage.log_bytes();
     disk.fail_at(0, Fault::Full);
-    if let Err(what) = release(&started, 11) {
-        assert!(is_seal_failure(&what), "{what}");
+    match release(&started, 11) {
+        Ok(()) => assert!(started.0.storage.log_bytes() < before),
+        Err(what) => assert!(is_seal_failure(&what), "{what}"),
     }
-    stop(started);
+    stop_intact(started);
     assert_eq!(recovered_snapshots(&disk, 0, "released"), [11; 3]);
 }
 
@@ -345,7 +355,8 @@ fn received_snapshot_that_cannot_be_written_stops_the_node() {
             .and_then(|at| snapshots.write_chunk(offer.id, at, &bytes))
             .and_then(|_end| snapshots.finish(offer.id, &mut |_record| Ok(())));
         if received.is_ok() {
-            assert!(events.try_recv().is_err(), "an alarm without a failure");
+            drop(snapshots);
+            stop_intact((opened, events));
             break;
         }
         let event = events.try_recv().unwrap();

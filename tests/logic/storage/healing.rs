@@ -10,13 +10,14 @@ use raftq::raft::message::{Configuration, Entry, EntryKind, HardState, SnapshotM
 use raftq::storage::disk::memory::{Fault, Memory};
 use raftq::storage::disk::{Disk, DiskFile};
 use raftq::storage::error::OpenError;
+use raftq::storage::format::{HEADER_BYTES, MAGIC};
 use raftq::storage::healing::{SetAside, find_damage, heal_on};
 use raftq::storage::identity::{self, Identity, Mark};
 use raftq::storage::log::Options;
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
 
-use super::support::{last_events, next_event};
+use crate::support::disk_events::{last_events, next_event};
 
 const NODE: NodeId = NodeId(1);
 
@@ -227,6 +228,16 @@ fn damage_is_named_and_set_aside_and_the_identity_stays() {
     }
 }
 
+/// A start that is slow to find a damaged snapshot seals the idle log, which fills a blank header.
+fn is_equal_but_for_a_seal(before: &[u8], after: &[u8]) -> bool {
+    let start = before.iter().zip(after).take_while(|(old, new)| old == new).count();
+    let (header, rest) = (start..start + HEADER_BYTES, start + HEADER_BYTES..);
+    before == after
+        || before.get(header) == Some(&[0; HEADER_BYTES])
+            && after.split_at(start).1.starts_with(&MAGIC)
+            && before.get(rest.clone()) == after.get(rest)
+}
+
 #[test]
 fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
     for (what, damage) in damages() {
@@ -248,10 +259,6 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
                 // With healing disabled, startup resumes a heal that has started, and otherwise
                 // still fails.
                 let mark = identity::load(&after).unwrap().mark;
-                if mark == Mark::Whole {
-                    assert!(data_files(&after) == files, "{what} at {call}: a file has changed");
-                }
-                let mut files = files.clone();
                 match start(&after) {
                     Ok(started) => {
                         assert_ne!(mark, Mark::Whole, "{what} at {call}");
@@ -260,11 +267,6 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
                     }
                     Err(error) => {
                         assert_eq!(mark, Mark::Whole, "{what} at {call}: {error}");
-                        // A start that is slow to find a damaged snapshot seals the idle log first.
-                        let found = data_files(&after);
-                        let is_kept = files.keys().all(|name| found.contains_key(name));
-                        assert!(is_kept, "{what} at {call}: a failed start removed a file");
-                        files = found;
                         let (started, aside) = heal(&after).unwrap();
                         assert!(aside.is_some() && started.0.recovered.healing);
                         stop(started);
@@ -277,7 +279,8 @@ fn healing_that_is_cut_off_at_any_call_goes_on_and_loses_no_file() {
                         .map(|name| bytes(&after, name))
                         .collect();
                     for file in files.values() {
-                        assert!(kept.contains(file), "{what} at {call}: a file is gone");
+                        let is_kept = kept.iter().any(|it| is_equal_but_for_a_seal(file, it));
+                        assert!(is_kept, "{what} at {call}: a file is gone");
                     }
                 }
             }

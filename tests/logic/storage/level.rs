@@ -15,7 +15,7 @@ use raftq::storage::snapshot::SnapshotFile;
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{ClusterId, Index, Level, NodeId, Term};
 
-use super::support::{last_events, next_event};
+use crate::support::disk_events::{last_events, next_event};
 
 fn options() -> Options {
     Options { segment_bytes: 4096, log_keep_bytes: 0 }

@@ -1,15 +1,11 @@
-//! An in-memory log with small segments and self-identifying entries, and waits for disk threads.
-
-use std::time::Duration;
+//! An in-memory log with small segments and self-identifying entries.
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, RecvTimeoutError};
 use raftq::raft::effects::Persist;
 use raftq::raft::message::{Entry, EntryKind};
 use raftq::storage::disk::memory::Memory;
 use raftq::storage::log::{Log, MakeNow, Options};
 use raftq::storage::recover::{Recovery, recover};
-use raftq::storage::threads::Event;
 use raftq::types::{Index, Term};
 
 pub(crate) const SALT: u64 = 0x5a17;
@@ -39,24 +35,4 @@ pub(crate) fn start(disk: &Memory) -> Recovery<Memory> {
 
 pub(crate) fn append(log: &mut Log<Memory>, disk: &Memory, batch: &Persist) -> std::io::Result<()> {
     log.append(batch, &mut MakeNow { disk, bytes: SEGMENT_BYTES }).map(drop)
-}
-
-const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
-
-#[track_caller]
-pub(crate) fn next_event(events: &Receiver<Event>) -> Event {
-    events.recv_timeout(EVENT_TIMEOUT).expect("a disk thread responds")
-}
-
-/// Waits until the disk threads have exited, and returns their remaining events.
-#[track_caller]
-pub(crate) fn last_events(events: &Receiver<Event>) -> Vec<Event> {
-    let mut received = Vec::new();
-    loop {
-        match events.recv_timeout(EVENT_TIMEOUT) {
-            Ok(event) => received.push(event),
-            Err(RecvTimeoutError::Disconnected) => return received,
-            Err(RecvTimeoutError::Timeout) => panic!("a disk thread has not exited"),
-        }
-    }
 }

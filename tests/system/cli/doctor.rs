@@ -17,6 +17,7 @@ use raftq::types::{Index, NodeId, Term};
 use serde_json::Value;
 
 use crate::support::binary::raftq_binary;
+use crate::support::disk_events::{last_events, next_event};
 
 const NODE: NodeId = NodeId(3);
 
@@ -72,7 +73,7 @@ impl Writer {
             let batch =
                 Persist { seq: index, hard_state, entries, commit_index, ..Persist::default() };
             self.opened.storage.persist(batch);
-            assert!(matches!(self.events.recv().unwrap(), Event::Persisted { .. }));
+            assert!(matches!(next_event(&self.events), Event::Persisted { .. }));
         }
     }
 
@@ -80,17 +81,17 @@ impl Writer {
         let source =
             |each: &mut dyn FnMut(&[u8]) -> bool| assert!(each(b"one") && each(&[7; 3000]));
         self.opened.storage.write_snapshot(meta(index), Box::new(source));
-        assert!(matches!(self.events.recv().unwrap(), Event::SnapshotWritten { .. }));
+        assert!(matches!(next_event(&self.events), Event::SnapshotWritten { .. }));
     }
 
     fn release(&self, index: u64) {
         self.opened.storage.release(Index(index));
-        assert!(matches!(self.events.recv().unwrap(), Event::Released { .. }));
+        assert!(matches!(next_event(&self.events), Event::Released { .. }));
     }
 
     fn stop(self) {
         drop(self.opened);
-        for event in self.events {
+        for event in last_events(&self.events) {
             assert!(!matches!(event, Event::Failed { .. }), "{event:?}");
         }
         // A child that another test has just forked shares the lock until it calls exec.
@@ -190,8 +191,7 @@ fn opens(path: &Path) -> bool {
         let snapshots = opened.storage.snapshots();
         snapshots.load(opened.storage.log_first(), &mut |_record| Ok(())).is_ok()
     });
-    // The channel closes when the storage threads have exited.
-    for event in events {
+    for event in last_events(&events) {
         assert!(!matches!(event, Event::Failed { .. }), "{event:?}");
     }
     fs::remove_dir_all(&copy).unwrap();
