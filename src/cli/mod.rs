@@ -117,6 +117,7 @@ use crate::worker::user::User;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "raftq", version = help::VERSION.as_str(), after_help = help::EXAMPLES)]
 #[command(arg_required_else_help = true, propagate_version = false, subcommand_required = true)]
+// `run::match_new_job` must repeat any parsing attribute of this type, or of `Submit` or `Run`.
 pub(crate) struct CommandLine {
     #[command(flatten)]
     global: GlobalArgs,
