@@ -303,7 +303,7 @@ fn snapshot_that_does_not_fit_is_postponed() {
         let started = start_compacted(&disk);
         disk.fail_at(call, Fault::Full);
         request_snapshot(&started, 11);
-        // A postponed snapshot has no event to wait for, but the thread finishes it before it exits.
+        // A postponed snapshot has no event to wait for, but the thread tries it before it exits.
         let mut newest = 6;
         for event in stop(started) {
             match event {
