@@ -27,10 +27,11 @@ fn reasons(cluster: &Cluster, id: &str) -> String {
     cluster.ok(&["why", "--json", id])
 }
 
-/// Returns a shell command that keeps this many MiB in memory until the gate opens.
-fn hold_memory(mib: u32, gate: &Gate) -> String {
-    // `dd` fills its buffer, and then blocks on the pipe.
-    format!("dd if=/dev/zero bs={mib}M count=1 iflag=fullblock 2>/dev/null | {}", gate.shell())
+/// Returns a shell command that takes this many MiB, and keeps them while `script` runs.
+fn hold_memory(mib: u32, script: &str) -> String {
+    // `dd` writes once it has filled its buffer, and then blocks on the pipe.
+    let fill = format!("dd if=/dev/zero bs={mib}M count=1 iflag=fullblock 2>/dev/null");
+    format!("{fill} | {{ head -c 1 >/dev/null; {script}; }}")
 }
 
 #[test]
@@ -166,17 +167,20 @@ fn handler_learns_its_devices() {
 #[test]
 fn only_the_command_that_exceeds_its_memory_fails() {
     let cluster = host("resources memory");
-    let gate = Gate::new(&cluster, "gate");
-    let good = submit(&cluster, &["--need", "mem=200MiB"], &hold_memory(100, &gate));
+    let (gate, filled) = (Gate::new(&cluster, "gate"), cluster.dir().join("filled"));
+    let script = format!("touch '{}'; {}", filled.display(), gate.shell());
+    let good = submit(&cluster, &["--need", "mem=200MiB"], &hold_memory(100, &script));
+    until("the first command holds its memory", || filled.exists().then_some(()));
     // Each process is below the limit, and their sum is not.
-    let three = format!("for n in 1 2 3; do {} & done; wait", hold_memory(40, &gate));
+    let three = format!("for n in 1 2 3; do {} & done; wait", hold_memory(40, &gate.shell()));
     let leaking = submit(&cluster, &["--need", "mem=100MiB"], &three);
     let error = until_status(&cluster, &leaking, "failed")["error"].to_string();
     assert!(error.contains("out of memory") && error.contains("100MiB"), "{error}");
     assert_eq!(cluster.json(&["get", &good])["status"], "running");
     gate.open();
     let peak = until_status(&cluster, &good, "completed")["peak_memory_bytes"].as_u64().unwrap();
-    assert!((100..130).contains(&(peak >> 20)), "{peak}");
+    // If no sample has seen the peak, it comes from the kernel's approximate counters.
+    assert!(peak.abs_diff(100 << 20) < 5 << 20, "{peak}");
 }
 
 #[test]
