@@ -25,6 +25,8 @@ TIMEOUT_MIN_S = 1800
 CLEANUP_S = 30
 POLL_S = 0.05
 FAILURE_LINES = 200
+EXCERPT_LINES = 12
+EXCERPT_COLUMNS = 300
 
 
 @dataclasses.dataclass
@@ -57,6 +59,8 @@ class Execution:
         self._source, self._records, self._directory = source, records, directory
         self._running: list[_Running] = []
         self.finished: dict[str, Record] = {}
+        # The lines that most likely say why a part has failed.
+        self.excerpts: dict[str, list[str]] = {}
         self.is_interrupted = False
 
     def start(self, part: Part, resumes: bool) -> None:
@@ -149,6 +153,8 @@ class Execution:
             peak_mib=peak_mib,
         )
         self.finished[part.name] = record
+        if outcome == FAILED:
+            self.excerpts[part.name] = _excerpt(lines)
         if Source.read(Path.cwd()).digest != self._source.digest:
             # It is unknown which source the part has checked, so no later run may rely on it.
             print(f"== {part.name}: the source has changed, so this result is not recorded")
@@ -166,6 +172,13 @@ class Execution:
 
     def _record(self, outcome: str, detail: str = "") -> Record:
         return Record(outcome, self._source, time.strftime("%FT%TZ", time.gmtime()), detail)
+
+
+def _excerpt(lines: list[str]) -> list[str]:
+    """Returns the last panics, each with the start of its message, or else the last lines."""
+    panics = [lines[at : at + 4] for at, line in enumerate(lines) if " panicked at " in line]
+    chosen = [line for panic in panics for line in panic] or lines
+    return [line[:EXCERPT_COLUMNS] for line in chosen[-EXCERPT_LINES:]]
 
 
 def _judge(running: _Running, lines: list[str]) -> tuple[str, str]:

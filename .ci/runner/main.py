@@ -99,12 +99,12 @@ def lock(directory: Path) -> None:
         raise UsageError(f"another run is using {directory}: wait for it, or stop it") from None
 
 
-def report(tier: str, parts: list[Part], now: dict[str, Record], earlier: dict[str, Record]) -> int:
+def report(tier: str, parts: list[Part], execution: Execution, earlier: dict[str, Record]) -> int:
     """Prints the time of each part, and a last line that names each one that did not pass."""
     by_outcome: dict[str, list[str]] = {PASSED: [], FAILED: [], SKIPPED: [], INTERRUPTED: []}
     print(f"\n{'PART':<22}{'TIME':>8}{'CPU':>8}{'MEMORY':>10}  OUTCOME")
     for part in parts:
-        if record := now.get(part.name):
+        if record := execution.finished.get(part.name):
             outcome, note = record.outcome, ""
         elif (record := earlier.get(part.name)) and record.outcome == PASSED:
             outcome, note = PASSED, f" earlier, at {record.date}"
@@ -116,6 +116,9 @@ def report(tier: str, parts: list[Part], now: dict[str, Record], earlier: dict[s
             by_outcome[outcome].append(part.name)
         usage = f"{record.seconds:>6.0f} s{record.cpu_seconds:>6.0f} s{record.peak_mib:>6} MiB"
         print(f"{part.name:<22}{usage}  {outcome}{note}")
+    # The whole output has thousands of lines, and a CI service may show only its end.
+    for name, lines in execution.excerpts.items():
+        print(f"\nFrom the output of {name}:", *lines, sep="\n    ")
     passed = by_outcome.pop(PASSED)
     others = "".join(f"; {it}: {', '.join(names)}" for it, names in by_outcome.items() if names)
     print(f"\n{PROGRAMS[tier]}: {len(passed)} passed{others}")
@@ -158,7 +161,7 @@ def main(tier: str, words: list[str]) -> int:
     execution, started = Execution(source, records, target / "ci"), time.monotonic()
     run(checks, parts, execution, earlier)
     print(f"\nThe run took {(time.monotonic() - started) / 60:.1f} minutes.")
-    return report(tier, checks.with_setup(parts), execution.finished, earlier)
+    return report(tier, checks.with_setup(parts), execution, earlier)
 
 
 if __name__ == "__main__":

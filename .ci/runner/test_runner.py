@@ -84,6 +84,14 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.run_ci("run"), (1, ".ci/run: 1 passed; failed: a", ["a", "b"]))
         self.assertEqual(self.run_ci("run"), (1, ".ci/run: 1 passed; failed: a", ["a"]))
 
+    def test_cause_of_a_failure_follows_the_table(self):
+        panics = "echo thread t panicked at a.rs; echo the message; seq 300; false"
+        self.repository(part("a", panics), part("b", "seq 300; false"), part("c", "echo fine"))
+        output = self.start("run", CI="true").communicate(timeout=PATIENCE_S)[0]
+        _, first, second = output.split("OUTCOME")[1].split("From the output of ")
+        self.assertRegex(first, r"^a:\s+thread t panicked at a.rs\s+the message\s")
+        self.assertRegex(second, r"^b:\s+289\s[\d\s]+300\s+.ci/run: 1 passed; failed: a, b\n$")
+
     def test_skip_is_named_and_fails_only_the_gate(self):
         for program, tier, code in (("run", "gate", 1), ("long", "long", 0)):
             self.repository(
