@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use super::harness::PATIENCE;
+use super::harness::{PATIENCE, until};
 
 #[derive(Debug)]
 pub struct Answer {
@@ -22,6 +22,12 @@ impl Answer {
     pub fn json(&self) -> Value {
         let text = self.text();
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
+    }
+
+    /// Returns whether the request had no effect because of an election.
+    fn lacks_leader(&self) -> bool {
+        let reasons = ["no leader is known", "no leader confirmed the read"];
+        self.status == 503 && reasons.iter().any(|reason| self.text().contains(reason))
     }
 
     /// Returns the value of a header, ignoring the case of its name.
@@ -99,7 +105,7 @@ fn exchange(addr: &str, bytes: &[u8], is_head: bool) -> Answer {
     }
 }
 
-/// Makes a request with these header lines.
+/// Makes a request with these header lines. Waits for the end of an election, as clients must.
 pub fn request(addr: &str, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
     let mut text = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.iter().any(|line| line.starts_with("Host:")) {
@@ -107,11 +113,20 @@ pub fn request(addr: &str, method: &str, path: &str, headers: &[&str], body: &st
     }
     headers.iter().for_each(|line| text.push_str(&format!("{line}\r\n")));
     text.push_str(&format!("Content-Length: {}\r\n\r\n{body}", body.len()));
-    exchange(addr, text.as_bytes(), method == "HEAD")
+    until("a leader", || {
+        Some(exchange(addr, text.as_bytes(), method == "HEAD")).filter(|it| !it.lacks_leader())
+    })
 }
 
 pub fn get(addr: &str, path: &str) -> Answer {
     request(addr, "GET", path, &[], "")
+}
+
+/// Returns all metrics of a leader. A scrape omits the last ones if a thread is slow to answer.
+pub fn leader_metrics(addr: &str) -> String {
+    until("a complete scrape", || {
+        Some(get(addr, "/metrics").text()).filter(|it| it.contains("\nraftq_attempts_detached "))
+    })
 }
 
 /// Calls the API with a JSON body.

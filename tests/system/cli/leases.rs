@@ -183,7 +183,7 @@ fn detached_attempt_is_explained_until_its_worker_is_forgotten() {
     assert_has(&get(addr, "/workers").text(), &["1 detached", "forget-worker"]);
     assert_has(&get(addr, "/").text(), &["is out of contact", ">0 of "]);
     assert_has(&get(addr, &format!("/jobs/{id}")).text(), &["Lease expires", "forget-worker"]);
-    assert_has(&get(addr, "/metrics").text(), &["raftq_attempts_detached 1\n"]);
+    assert_has(&http::leader_metrics(addr), &["raftq_attempts_detached 1\n"]);
     let logs = raftq(&cluster, &format!("logs {id}"));
     assert_eq!(logs.status.code(), Some(0));
     assert_has(&stderr(&logs), &["worker w is out of contact"]);
@@ -193,7 +193,7 @@ fn detached_attempt_is_explained_until_its_worker_is_forgotten() {
     let job = wait_for_status(&cluster, &id, "pending");
     assert_eq!((&job["attempt"], &job["attempt_lease"]), (&json!(2), &Value::Null));
     assert!(!ok(&cluster, "workers").contains("DETACHED"));
-    assert_has(&get(addr, "/metrics").text(), &["raftq_attempts_detached 0\n"]);
+    assert_has(&http::leader_metrics(addr), &["raftq_attempts_detached 0\n"]);
 }
 
 #[test]

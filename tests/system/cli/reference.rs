@@ -61,7 +61,7 @@ fn command_line_reference_is_current() {
 #[test]
 fn metrics_reference_is_current() {
     let cluster = Cluster::start("reference", 1, &[]);
-    let metrics = http::get(cluster.addr(1), "/metrics").text();
+    let metrics = http::leader_metrics(cluster.addr(1));
     let fields =
         |kind| metrics.lines().filter_map(move |it| it.strip_prefix(kind)?.split_once(' '));
     let mut rows: Vec<String> = fields("# HELP ")

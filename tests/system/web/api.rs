@@ -612,11 +612,12 @@ fn reported_job_is_not_redelivered_by_another_node() {
     let mut seen = BTreeSet::new();
     for (at, reported_at) in (0..JOBS).zip([1, 2, 3].into_iter().cycle()) {
         let at = cluster.addr(at / 3 % 3 + 1);
-        let job = call(at, "POST", "workers/w:reserve", &ask).json()["jobs"][0].clone();
+        let reserved = call(at, "POST", "workers/w:reserve", &ask).json();
+        let job = &reserved["jobs"][0];
         assert!(seen.insert(job["id"].to_string()), "{job} comes twice");
         let end = json!({"jobs": [{"id": job["id"], "fence": job["fence"]}]});
         let said = call(cluster.addr(reported_at), "POST", "workers/w:report", &end).json();
-        assert_eq!(said["jobs"][0]["taken"], true);
+        assert_eq!(said["jobs"][0]["taken"], true, "{reserved}, and then {said}");
     }
 }
 
