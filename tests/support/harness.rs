@@ -322,8 +322,11 @@ impl Cluster {
 
     /// Waits for the end of a node that ends by itself; returns the exit code.
     pub fn wait_end(&mut self, id: usize) -> Option<i32> {
-        let mut child = self.nodes[id - 1].child.take().expect("the node runs");
-        child.wait().expect("the node has ended").code()
+        // The cluster keeps the child until it has exited, and so kills one that hangs.
+        let child = self.nodes[id - 1].child.as_mut().expect("the node runs");
+        let status = until("the node has exited", || child.try_wait().expect("a child"));
+        self.nodes[id - 1].child = None;
+        status.code()
     }
 
     /// Runs the command line against this cluster.
@@ -413,6 +416,14 @@ impl Cluster {
         let index = |key: &str| self.text_value(id, "raft", key)?.parse::<u64>().ok();
         let applied = until("the applied index", || index("applied_index"));
         until("a synced log", || index("durable_index").filter(|durable| *durable >= applied));
+    }
+
+    /// Waits until a node has removed the entries up to `index` from its log.
+    pub fn wait_released(&self, id: usize, index: u64) {
+        until("a released log", || {
+            let first: u64 = self.text_value(id, "raft", "first_index")?.parse().ok()?;
+            (first > index).then_some(())
+        });
     }
 
     /// Waits until all nodes have the same digest at one index above `above`; returns the index.

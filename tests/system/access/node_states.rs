@@ -173,6 +173,8 @@ fn steady_and_partitioned_nodes_follow_the_role_table() {
 #[test]
 fn a_node_that_restarts_without_a_quorum_goes_by_its_whole_log() {
     let (mut cluster, table) = start("alone", 3);
+    // A follower can apply an entry before it has written it.
+    cluster.wait_durable(2);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     let addr = cluster.addr(2).to_owned();
     Table::during(&table.intruders_and_reader(), &addr, || {

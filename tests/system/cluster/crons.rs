@@ -76,14 +76,14 @@ fn every_slot_becomes_one_job_while_leaders_are_killed() {
 #[test]
 fn crons_are_added_shown_triggered_and_removed() {
     let cluster = Cluster::start("cron verbs", 1, &[]);
-    let add = ["cron", "add", "nightly", "30 2 * * *", "--tz", "Europe/Berlin", "--queue", "n"];
+    // On a leap day, the cron neither meets a clock change nor is likely to fire during the test.
+    let add = ["cron", "add", "nightly", "30 2 29 2 *", "--tz", "Europe/Berlin", "--queue", "n"];
     let add = [&add[..], &["--retries", "2", "--json", "--", "echo", "hi"]].concat();
     let added = || serde_json::from_str::<Value>(&cluster.ok(&add)).unwrap();
     let (added, again) = (added(), added());
     assert_eq!(added["created"], true);
-    // 02:30 in Berlin is 00:30 or 01:30 UTC.
-    let of_day = number(&added["next_ms"]) % 86_400_000;
-    assert!([1_800_000, 5_400_000].contains(&of_day), "{added}");
+    // In winter, 02:30 in Berlin is 01:30 UTC.
+    assert_eq!(number(&added["next_ms"]) % 86_400_000, 5_400_000, "{added}");
     assert_eq!((&again["created"], &again["next_ms"]), (&false.into(), &added["next_ms"]));
     let other = cluster.raftq(&["cron", "add", "nightly", "@daily", "--", "true"]);
     assert_eq!(other.status.code(), Some(1), "{}", String::from_utf8_lossy(&other.stderr));

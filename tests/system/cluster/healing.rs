@@ -12,6 +12,7 @@ use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::types::JobId;
 
+use super::members::ended;
 use crate::support::harness::{Cluster, until};
 
 /// Small files keep transfers short and leave log on both sides of a snapshot.
@@ -141,7 +142,7 @@ pub(crate) fn kill_with_snapshot(cluster: &mut Cluster, victim: usize) {
 
 /// Starts a node that must refuse to run, and returns its stderr.
 fn refusal(cluster: &Cluster, id: usize) -> String {
-    let output = cluster.node_command(id).output().unwrap();
+    let output = ended(&mut cluster.node_command(id));
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "node {id} starts on damaged data: {told}");
     told
@@ -227,7 +228,7 @@ fn damaged_identity_is_named_and_cannot_be_healed() {
     cut(&cluster.data(2).join("identity"), 30);
     let told = refusal(&cluster, 2);
     assert!(told.contains("identity is damaged") && told.contains("cannot be healed"), "{told}");
-    let output = cluster.node_command(2).arg("--heal").output().unwrap();
+    let output = ended(cluster.node_command(2).arg("--heal"));
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{told}");
     assert!(told.contains("cannot be healed"), "{told}");
@@ -277,6 +278,8 @@ fn minority_damaged_under_load_loses_no_acknowledged_job() {
         let started = Instant::now();
         let mut told = Vec::new();
         for victim in &victims {
+            // A node that still has its whole log needs no snapshot.
+            cluster.wait_released(*victim, 1);
             kill_with_snapshot(&mut cluster, *victim);
             let damage = DAMAGES[rng.usize(0..DAMAGES.len())];
             told.push(format!("node {victim}: {damage:?}"));

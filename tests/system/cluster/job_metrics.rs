@@ -97,8 +97,13 @@ fn job_counts_once_through_transfers_snapshots_and_restarts() {
         assert_eq!(until("the total", || Some(sum()).filter(|it| *it >= jobs)), jobs);
     };
     cluster.kill(3);
-    // Enough log to leave node 3 behind a snapshot.
-    (0..10).for_each(|_| expire(&cluster, ["charge"; 200]));
+    // Enough log to leave node 3 behind a snapshot. It lacks at least the first of these entries.
+    expire(&cluster, ["charge"; 200]);
+    let missed = cluster.text_value(cluster.leader(), "raft", "applied_index").unwrap();
+    (1..10).for_each(|_| expire(&cluster, ["charge"; 200]));
+    for id in [1, 2] {
+        cluster.wait_released(id, missed.parse().unwrap());
+    }
     cluster.spawn(3);
     cluster.wait_whole();
     until("a snapshot", || {

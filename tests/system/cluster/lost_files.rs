@@ -133,9 +133,7 @@ impl Fixture {
     fn with_snapshot(nodes: usize) -> Self {
         let mut fixture = Self::new(nodes, &SHORT_LOG);
         fixture.submit(JOBS, SMALL_BYTES);
-        until("a released log", || {
-            fixture.cluster.text_value(1, "raft", "first_index").filter(|it| it != "1")
-        });
+        fixture.cluster.wait_released(1, 1);
         fixture.settle(1);
         fixture
     }
@@ -405,9 +403,7 @@ fn files_kept_for_reuse_are_not_needed() {
     for fault in [Delete, Move, Empty] {
         let mut fixture = Fixture::new(1, &["--log-keep", "64KiB", "--snapshot-at", "512KiB"]);
         fixture.submit(13, LARGE_BYTES);
-        until("a released log", || {
-            fixture.cluster.text_value(1, "raft", "first_index").filter(|it| it != "1")
-        });
+        fixture.cluster.wait_released(1, 1);
         fixture.settle(1);
         fixture.files(1, "log.tmp-").iter().for_each(|it| fault.apply(it, fixture.cluster.dir()));
         fixture.submit(4, LARGE_BYTES);

@@ -47,7 +47,7 @@ fn says(output: &Output, code: i32, words: &str) {
 }
 
 /// Runs a node that should refuse to start. Kills it at the deadline, so that the test cannot hang.
-fn ended(node: &mut Command) -> Output {
+pub(super) fn ended(node: &mut Command) -> Output {
     let mut child = node.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     catch_unwind(AssertUnwindSafe(|| until("the node ends", || child.try_wait().unwrap()))).ok();
     child.kill().ok();

@@ -176,9 +176,7 @@ fn damaged_snapshot_is_replaced_before_it_is_sent() {
     cluster.kill(behind);
     let ids = submit(&client, 0..40);
     for node in cluster.ids().into_iter().filter(|node| *node != behind) {
-        until("a released log", || {
-            cluster.text_value(node, "raft", "first_index").filter(|it| it != "1")
-        });
+        cluster.wait_released(node, 1);
     }
     let leader = cluster.leader();
     until("a snapshot with the payload", || flip(&cluster, leader, "snap-", 0).then_some(()));

@@ -262,14 +262,20 @@ fn live_output_is_served_by_every_node_and_after_an_election() {
     // The end exceeds what the job keeps, so a follower can get it only from the worker.
     let script = format!("echo one; {first}; echo two; {second}; seq 20000");
     let job = submit(&cluster, &["--lease", "1m"], &script);
-    wait_for_output(&cluster, &job, "one\n");
+    let term = || until("a leader", || cluster.status())["term"].clone();
     for node in cluster.ids() {
-        let read = ReadOutput { id: job.parse().unwrap(), ..ReadOutput::default() };
         let token = add_token(&cluster, "reader", &["--role", "reader"]);
-        let reply = ask(cluster.addr(node), &token, Request::ReadOutput(read));
+        // A worker takes over a second to find a new leader, which has no output until then.
+        let (reply, text) = repeat("read live output without an election", 5, || {
+            let term_before = term();
+            wait_for_output(&cluster, &job, "one\n");
+            let read = ReadOutput { id: job.parse().unwrap(), ..ReadOutput::default() };
+            let reply = ask(cluster.addr(node), &token, Request::ReadOutput(read));
+            let text = http::get(cluster.addr(node), &format!("/api/v1/jobs/{job}/output")).text();
+            (term() == term_before).then_some((reply, text)).ok_or("there was an election")
+        });
         assert!(matches!(reply, Ok(Reply::Output(it)) if it.bytes == "one\n"));
-        let path = format!("/api/v1/jobs/{job}/output");
-        assert_eq!(http::get(cluster.addr(node), &path).text(), "one\n");
+        assert_eq!(text, "one\n");
         // A page waits 0.7 s for the output, and a new leader waits 0.5 s for the worker.
         let page = repeat("fetch the output in time for the page", 10, || {
             let began = Instant::now();

@@ -257,6 +257,8 @@ fn heartbeats_move_from_a_silent_connection_to_a_new_one() {
         });
         // A connection counts as broken only after 2 s.
         heartbeat(&client, 1500)?;
+        // The thread of the silent connection may record its request last.
+        while lines.recv_timeout(PATIENCE).unwrap() != 0 {}
         lines.try_iter().for_each(drop);
         heartbeat(&client, 1500)?;
         assert_ne!(lines.recv().unwrap(), 0, "the silent connection is not used again");

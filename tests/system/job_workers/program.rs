@@ -347,11 +347,12 @@ fn brief_guard_stall_costs_no_attempt() {
 fn guard_that_does_not_answer_is_replaced_and_its_jobs_run_again() {
     let cluster = cluster("worker still");
     let go = cluster.dir().join("go");
-    let script = format!("[ -e '{}' ] || sleep 600; echo ran", go.display());
+    let wait = noting_start(&cluster, "sleep 600");
+    let script = format!("[ -e '{}' ] || {{ {wait}; }}; echo ran", go.display());
     let args = ["--queue", "q", "--name", "w", "--exec", "sh", "-c", &script];
     let program = Program::start(&cluster, "w.log", &args);
     let id = submit(&cluster, "x", &[]);
-    until_status(&cluster, &id, "running");
+    until_started(&cluster, &id);
     let guard = guard_of(&program);
     signal(&[&guard], "-STOP");
     fs::write(&go, "").unwrap();

@@ -34,12 +34,13 @@ fn resend_an_unacknowledged_stop() -> Result<(), String> {
     let start = Moment::now();
     let stopping = world.stopping();
     world.touch("go");
-    world.gone(pids[0]);
-    let took = Moment::now().since(start);
-    let report = task::block_on(stopping);
     // With this grace period, SIGTERM is due after 0.8 s.
-    if took >= Duration::from_millis(800) {
-        return Err(format!("the command exited after {took:?}"));
+    let is_late = || Moment::now().since(start) >= Duration::from_millis(800);
+    world.until("its report, or its SIGTERM", |state| !state.updates.is_empty() || is_late());
+    let was_late = is_late();
+    let report = task::block_on(stopping);
+    if was_late {
+        return Err("the command was not reported within 0.8 s".into());
     }
     assert_eq!(report, (0, 1));
     assert!(!pids.into_iter().any(lives));

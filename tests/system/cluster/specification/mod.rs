@@ -330,7 +330,7 @@ fn log_is_compacted_after_1000_entries_and_a_follower_far_behind_gets_the_snapsh
     }
     submit_up_to(1050);
     for node in others(&cluster, behind) {
-        until("a released log", || (raft_value(&cluster, node, "first_index") > 1).then_some(()));
+        cluster.wait_released(node, 1);
         for key in ["snapshot_index", "memory_snapshot_index"] {
             assert!(raft_value(&cluster, node, key) > 1000, "{key}");
         }
