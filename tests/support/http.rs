@@ -26,7 +26,7 @@ impl Answer {
 
     /// Returns whether the request had no effect because of an election.
     fn lacks_leader(&self) -> bool {
-        let reasons = ["no leader is known", "no leader confirmed the read"];
+        let reasons = ["no leader is known; retry", "no leader confirmed the read; retry"];
         self.status == 503 && reasons.iter().any(|reason| self.text().contains(reason))
     }
 
