@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 
 use super::harness::{PATIENCE, until};
+use super::repeat::is_single_try;
 
 #[derive(Debug)]
 pub struct Answer {
@@ -26,7 +27,7 @@ impl Answer {
 
     /// Returns whether the request had no effect because of an election.
     fn lacks_leader(&self) -> bool {
-        let reasons = ["no leader is known; retry", "no leader confirmed the read; retry"];
+        let reasons = ["is known; retry", "is known here; retry", "confirmed the read; retry"];
         self.status == 503 && reasons.iter().any(|reason| self.text().contains(reason))
     }
 
@@ -105,7 +106,8 @@ fn exchange(addr: &str, bytes: &[u8], is_head: bool) -> Answer {
     }
 }
 
-/// Makes a request with these header lines. Waits for the end of an election, as clients must.
+/// Makes a request with these header lines. Waits for the end of an election, as clients must,
+/// unless only a single try is allowed.
 pub fn request(addr: &str, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
     let mut text = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     if !headers.iter().any(|line| line.starts_with("Host:")) {
@@ -114,7 +116,8 @@ pub fn request(addr: &str, method: &str, path: &str, headers: &[&str], body: &st
     headers.iter().for_each(|line| text.push_str(&format!("{line}\r\n")));
     text.push_str(&format!("Content-Length: {}\r\n\r\n{body}", body.len()));
     until("a leader", || {
-        Some(exchange(addr, text.as_bytes(), method == "HEAD")).filter(|it| !it.lacks_leader())
+        Some(exchange(addr, text.as_bytes(), method == "HEAD"))
+            .filter(|it| is_single_try() || !it.lacks_leader())
     })
 }
 

@@ -207,11 +207,10 @@ fn output_flood_is_followed_whole_in_bounded_memory() {
     let before = (resident_kib(node), resident_kib(guard));
     gate.open();
     // The test does not read from `following` here, which must not block the job.
-    let logs = || cluster.raftq(&["logs", &id]);
-    until("the end of the flood", || logs().stdout.ends_with(b"end\n").then_some(()));
+    let to_end = || Some(cluster.raftq(&["logs", &id])).filter(|it| it.stdout.ends_with(b"end\n"));
+    until("the end of the flood", to_end);
     // That read may have started before the flood, and so have more than the buffer holds.
-    let last = logs();
-    assert!(last.stdout.ends_with(b"end\n"));
+    let last = until("the end of the output", to_end);
     let missing = String::from_utf8_lossy(&last.stderr).into_owned();
     assert!(missing.contains("bytes dropped"), "{missing}");
     assert!(last.stdout.len() <= 256 << 10);
