@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """Runs the worker scenarios against the Python, Node.js and Rust task libraries.
 
+The rows about the end of a grace period also run with async tasks, process tasks and commands.
+
 Run it with a Python that has msgpack, after `cargo build --bins --example scenario_worker` and
 `npm ci && npm run build` in clients/node.
 """
@@ -12,11 +14,21 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from deploys import COMMAND_TABLE, TASK_TABLE
 from scenarios import TABLE
 from world import Library, World
 
 HERE = Path(__file__).resolve().parent
 CLIENTS = HERE.parent.parent / "clients"
+
+TABLES = {
+    "python": TABLE,
+    "node": TABLE,
+    "rust": TABLE,
+    "python-async": TASK_TABLE,
+    "python-process": TASK_TABLE,
+    "shell": COMMAND_TABLE,
+}
 
 
 def existing(path: Path) -> str:
@@ -29,19 +41,29 @@ def library(name: str, options: argparse.Namespace) -> Library:
     if name == "rust":
         worker = options.rust_worker or options.raftq.parent / "../debug/examples/scenario_worker"
         return Library(name, [existing(worker), "{grace}"], {})
-    if name == "python":
+    if name == "shell":
+        command = [existing(options.raftq), "worker", "--commands", "--grace", "{grace}s"]
+        return Library(name, command, {})
+    if name.startswith("python"):
         command = [sys.executable, "-m", "raftq", "worker", "tasks:app", "--grace", "{grace}s"]
-        return Library(name, command, {"PYTHONPATH": f"{CLIENTS / 'python'}:{HERE}"})
+        path = f"{existing(options.python_package)}:{HERE}"
+        return Library(name, command, {"PYTHONPATH": path, "SCENARIO_LIBRARY": name})
     cli = existing(options.node_package / "dist/cli.js")
     command = ["node", cli, "worker", str(HERE / "tasks.mjs"), "--grace", "{grace}s"]
     return Library(name, command, {"SCENARIO_NODE_PACKAGE": existing(options.node_package)})
+
+
+def add_library_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--rust-worker", type=Path, help="default: in ../debug/examples")
+    parser.add_argument("--node-package", type=Path, default=CLIENTS / "node")
+    parser.add_argument("--python-package", type=Path, default=CLIENTS / "python")
 
 
 def run(binary: str, scenario: str, library: Library) -> bool:
     started, report = time.monotonic(), ""
     with World(binary, library) as world:
         try:
-            TABLE[scenario](world)
+            TABLES[library.name][scenario](world)
         except Exception:
             report = traceback.format_exc() + world.log_tails() + world.log_tails("*.events")
     verdict, seconds = "FAILED" if report else "ok", time.monotonic() - started
@@ -55,15 +77,15 @@ def main() -> int:
     parser.add_argument("raftq", type=Path, help="the server's binary")
     parser.add_argument("filters", nargs="*", help="parts of names, such as node/ or signals/")
     parser.add_argument("--jobs", type=int, default=8, help="concurrent scenarios (default 8)")
-    parser.add_argument("--rust-worker", type=Path, help="default: in ../debug/examples")
-    parser.add_argument("--node-package", type=Path, default=CLIENTS / "node")
+    add_library_options(parser)
     options = parser.parse_intermixed_args()
     binary = existing(options.raftq)
     runs = [
         (scenario, library(name, options))
-        for scenario in TABLE
-        for name in ("python", "node", "rust")
-        if any(part in f"{name}/{scenario}" for part in options.filters or [""])
+        for scenario in TABLE | COMMAND_TABLE
+        for name, table in TABLES.items()
+        if scenario in table
+        and any(part in f"{name}/{scenario}" for part in options.filters or [""])
     ]
     if not runs:
         parser.error("no scenario matches")

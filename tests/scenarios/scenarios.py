@@ -12,6 +12,21 @@ Each library implements the same tasks, in `tasks.py`, `tasks.mjs` and `worker.r
                          adds 1 to the cursor `starts`, and returns the values of the steps "0", "1"
                          and so on. Step N appends `run:N:FENCE` to NAME.events, logs "in step N",
                          pauses, and returns "N:FENCE". Step `hold_at` waits for NAME.release.
+    phases {name, shape, cleanup_ms}
+                         appends `EVENT@UNIX_MILLISECONDS` to NAME.events, and returns null. It runs
+                         the actions of its shape, where `a(...)` is the step "a":
+                             outside   hang
+                             inside    a(hang)
+                             commit    a(wait) commit
+                             next      a(wait) commit b(commit)
+                             nested    a(wait b(commit) save) save hang
+                             parallel  `a(wait commit) commit` beside `wait b(commit)`
+                         A step records `run:a` when its function starts. `hang` records `hang` and
+                         never ends. `wait` records `wait`, and ends once NAME.release exists.
+                         `commit` pauses for 300 ms, and records `commit`. `save` adds 1 to the
+                         cursor `saves`, and records `save`. An abort ends any action. The task then
+                         records `abort` once, `cleaning` every 100 ms for `cleanup_ms`, and
+                         `cleaned`, and fails. `phases.sh` has the first three shapes.
     misuse {bytes}       runs the step "twice" twice, with a string of that length as its value
     ship {speed}         returns the speed: "standard" or, in the new version only, "express"
     added {}             exists in the new version only, and returns "added"
@@ -22,6 +37,7 @@ from collections.abc import Callable
 from functools import partial
 from signal import SIGINT, SIGTERM
 
+from deploys import TASK_TABLE
 from world import Job, Proxy, World, expect, until
 
 RAN_ONCE = ["start", "end"]
@@ -332,6 +348,7 @@ def log_is_live_and_precedes_the_result(world: World) -> None:
 # The slowest rows come first, so that they overlap with the others.
 TABLE: dict[str, Callable[[World], None]] = {
     "deploys/canary": new_task_reaches_a_busy_canary,
+    **TASK_TABLE,
     "crashes/culprit": crashing_job_spares_its_neighbour,
     "crashes/killed": killed_worker_costs_an_attempt,
     "crashes/frozen": frozen_worker_cannot_overwrite_a_result,

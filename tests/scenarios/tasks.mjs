@@ -55,6 +55,48 @@ app.task('steps', async ({ name, count, pause_ms: pauseMs, hold_at: holdAt }, jo
   return values;
 });
 
+app.task('phases', async ({ name, shape, cleanup_ms: cleanupMs }, job) => {
+  const note = (event) => record(name, `${event}@${Date.now()}`);
+  const pause = (ms) => sleep(ms, undefined, { signal: job.signal });
+  const run = async (...actions) => {
+    for (const action of actions) await action();
+  };
+  const step = (stepName, ...actions) => () =>
+    job.step(stepName, () => run(() => note(`run:${stepName}`), ...actions));
+  const hang = async () => {
+    note('hang');
+    for (;;) await pause(1000);
+  };
+  const wait = async () => {
+    note('wait');
+    while (!existsSync(`${name}.release`)) await pause(20);
+  };
+  const commit = () => pause(300).then(() => note('commit'));
+  let saves;
+  const save = async () => {
+    saves ??= await job.cursor('saves', 0);
+    await saves.save(saves.value + 1);
+    note('save');
+  };
+  const branches = {
+    outside: [[hang]],
+    inside: [[step('a', hang)]],
+    commit: [[step('a', wait), commit]],
+    next: [[step('a', wait), commit, step('b', commit)]],
+    nested: [[step('a', wait, step('b', commit), save), save, hang]],
+    parallel: [[step('a', wait, commit), commit], [wait, step('b', commit)]],
+  }[shape];
+  try {
+    await Promise.all(branches.map((actions) => run(...actions)));
+  } catch (error) {
+    note('abort');
+    for (const end = Date.now() + cleanupMs; Date.now() < end; await sleep(100)) note('cleaning');
+    note('cleaned');
+    throw error;
+  }
+  return null;
+});
+
 app.task('misuse', async ({ bytes }, job) => {
   for (let round = 0; round < 2; round++) await job.step('twice', () => 'x'.repeat(bytes));
 });

@@ -134,7 +134,7 @@ class World(Cluster):
     def __init__(self, binary: str, library: Library) -> None:
         super().__init__(binary, 0, flags=["--slots", "0", "--segment", "1MiB"])
         self.env["RUST_LOG"] = "warn"
-        self._library = library
+        self.library = library
         self._worker_count = 0
 
     def reserve(self, count: int = 1) -> None:
@@ -154,11 +154,12 @@ class World(Cluster):
         self.start_node(1)
         return proxy
 
-    def worker(self, version: str = "old", grace: int = 60) -> Process:
+    def worker(self, version: str = "old", grace: int = 60, slots: int = 0) -> Process:
         self._worker_count += 1
-        command = [word.replace("{grace}", str(grace)) for word in self._library.command]
+        command = [word.replace("{grace}", str(grace)) for word in self.library.command]
+        command += ["--slots", str(slots)] if slots else []
         env = {"RAFTQ_ADDRS": ",".join(self.peers.values()), "SCENARIO_VERSION": version}
-        return self.spawn(f"worker-{self._worker_count}", command, self._library.env | env)
+        return self.spawn(f"worker-{self._worker_count}", command, self.library.env | env)
 
     def follow(self, job: Job) -> Process:
         return self.start("follower", *self.command("logs", "-f", job.id))
