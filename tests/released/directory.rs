@@ -287,6 +287,11 @@ fn directory_of_87a25dc_opens_intact_across_restarts() {
     check_across_restarts("87a25dc", 9);
 }
 
+#[test]
+fn directory_of_e30625d_opens_intact_across_restarts() {
+    check_across_restarts("e30625d", 10);
+}
+
 fn check_across_restarts(release: &str, large_jobs: usize) {
     let mut world = World::new(release, "released directory");
     for _ in 0..2 {
@@ -323,6 +328,13 @@ fn backup_of_87a25dc_is_restored_intact() {
     let summary =
         serde_json::json!({"index": 131, "level": 9, "jobs": 4045, "crons": 5, "tokens": 2});
     check_backup("87a25dc", &summary, 9);
+}
+
+#[test]
+fn backup_of_e30625d_is_restored_intact() {
+    let summary =
+        serde_json::json!({"index": 135, "level": 10, "jobs": 4047, "crons": 5, "tokens": 2});
+    check_backup("e30625d", &summary, 10);
 }
 
 fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
@@ -362,6 +374,11 @@ fn directory_of_4c6ec0e_is_healthy_to_the_doctor() {
 #[test]
 fn directory_of_87a25dc_is_healthy_to_the_doctor() {
     check_with_doctor("87a25dc", (111, 132));
+}
+
+#[test]
+fn directory_of_e30625d_is_healthy_to_the_doctor() {
+    check_with_doctor("e30625d", (116, 136));
 }
 
 /// Checks that `doctor` finds a healthy log with these first and last indexes, and changes nothing.

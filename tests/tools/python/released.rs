@@ -17,23 +17,28 @@ pub(crate) fn tests() -> Vec<Test> {
             python_file_of_8e84b4f_works_at_this_node,
             python_file_of_4c6ec0e_works_at_this_node,
             python_file_of_87a25dc_works_at_this_node,
+            python_file_of_e30625d_works_at_this_node,
             python_program_of_43d448b_works_with_the_file_of_today,
             python_command_line_of_43d448b_works_at_this_node,
             python_command_line_of_04e96b8_works_at_this_node,
             python_command_line_of_8e84b4f_works_at_this_node,
             python_command_line_of_4c6ec0e_works_at_this_node,
             python_command_line_of_87a25dc_works_at_this_node,
+            python_command_line_of_e30625d_works_at_this_node,
             python_package_of_8e84b4f_runs_tasks,
             python_package_of_4c6ec0e_runs_tasks,
             python_package_of_87a25dc_runs_tasks,
+            python_package_of_e30625d_runs_tasks,
             python_tasks_of_8e84b4f_run_with_the_current_package,
             python_tasks_of_4c6ec0e_run_with_the_current_package,
             python_tasks_of_87a25dc_run_with_the_current_package,
+            python_tasks_of_e30625d_run_with_the_current_package,
         }
         [NODE_JS] => {
             nodejs_package_of_8e84b4f_runs_tasks,
             nodejs_package_of_4c6ec0e_runs_tasks,
             nodejs_package_of_87a25dc_runs_tasks,
+            nodejs_package_of_e30625d_runs_tasks,
         }
     }
 }
@@ -85,6 +90,10 @@ fn python_file_of_87a25dc_works_at_this_node() {
     run_program(|dir| unpack_python_file("87a25dc", dir));
 }
 
+fn python_file_of_e30625d_works_at_this_node() {
+    run_program(|dir| unpack_python_file("e30625d", dir));
+}
+
 fn python_program_of_43d448b_works_with_the_file_of_today() {
     run_program(|_| python_path().into());
 }
@@ -107,6 +116,10 @@ fn python_command_line_of_4c6ec0e_works_at_this_node() {
 
 fn python_command_line_of_87a25dc_works_at_this_node() {
     run_subcommands("87a25dc");
+}
+
+fn python_command_line_of_e30625d_works_at_this_node() {
+    run_subcommands("e30625d");
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
@@ -155,6 +168,10 @@ fn python_package_of_87a25dc_runs_tasks() {
     run_released_python_package("87a25dc");
 }
 
+fn python_package_of_e30625d_runs_tasks() {
+    run_released_python_package("e30625d");
+}
+
 fn python_tasks_of_8e84b4f_run_with_the_current_package() {
     run_current_python_package("8e84b4f");
 }
@@ -167,6 +184,10 @@ fn python_tasks_of_87a25dc_run_with_the_current_package() {
     run_current_python_package("87a25dc");
 }
 
+fn python_tasks_of_e30625d_run_with_the_current_package() {
+    run_current_python_package("e30625d");
+}
+
 fn nodejs_package_of_8e84b4f_runs_tasks() {
     run_released_nodejs_package("8e84b4f");
 }
@@ -177,6 +198,10 @@ fn nodejs_package_of_4c6ec0e_runs_tasks() {
 
 fn nodejs_package_of_87a25dc_runs_tasks() {
     run_released_nodejs_package("87a25dc");
+}
+
+fn nodejs_package_of_e30625d_runs_tasks() {
+    run_released_nodejs_package("e30625d");
 }
 
 fn run_released_python_package(release: &str) {
