@@ -8,4 +8,5 @@ RELEASES = {
     "0.2.0": _RELEASED / "8e84b4f",
     "0.3.0": _RELEASED / "4c6ec0e",
     "0.4.0": _RELEASED / "87a25dc",
+    "0.5.0": _RELEASED / "e30625d",
 }
