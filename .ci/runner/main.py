@@ -1,4 +1,5 @@
 """Runs one tier of the checks in .ci/checks.toml: `.ci/run` the gate, and `.ci/long` the others.
+`.ci/run quick` runs the checks for daily work, which need no root and no release build.
 
 Missing tools are installed: Debian's packages as root, and the rest in target/ci/tools. A part that
 has passed on the same source is not repeated, so an interrupted run resumes. If CI is set, no
@@ -27,7 +28,7 @@ from records import FAILED, INTERRUPTED, PASSED, SKIPPED, Record, Records, Sourc
 from table import Part, Table, UsageError
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAMS = {"gate": ".ci/run", "long": ".ci/long"}
+PROGRAMS = {"quick": ".ci/run quick", "gate": ".ci/run", "long": ".ci/long"}
 
 
 def parse_arguments(tier: str, words: list[str]) -> argparse.Namespace:
@@ -124,11 +125,13 @@ def report(tier: str, parts: list[Part], execution: Execution, earlier: dict[str
     print(f"\n{PROGRAMS[tier]}: {len(passed)} passed{others}")
     if by_outcome[INTERRUPTED]:
         return 130
-    return 1 if by_outcome[FAILED] or (by_outcome[SKIPPED] and tier == "gate") else 0
+    return 1 if by_outcome[FAILED] or (by_outcome[SKIPPED] and tier != "long") else 0
 
 
 def main(tier: str, words: list[str]) -> int:
     arguments = parse_arguments(tier, words)
+    if tier == "gate" and arguments.names[:1] == ["quick"]:
+        tier = arguments.names.pop(0)
     checks = table.load(ROOT / ".ci/checks.toml")
     parts = checks.select(tier, arguments.names)
     if arguments.list:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import tomllib
 
-TIERS = ("setup", "gate", "long")
+TIERS = ("setup", "quick", "gate", "long")
 LOADS = ("heavy", "light", "idle")
 
 

@@ -79,6 +79,13 @@ class Runner(unittest.TestCase):
         self.assertEqual(self.run_ci("run a x"), (2, "unknown part `x`: expected one of a, b", []))
         self.assertIn("in the tier `long`", self.run_ci("run c")[1])
 
+    def test_quick_runs_only_its_own_parts(self):
+        self.repository(part("a", ":"), part("b", ":", "quick"), part("c", "exit 77", "quick"))
+        self.assertEqual(self.run_ci("run"), (0, ".ci/run: 1 passed", ["a"]))
+        self.assertEqual(self.run_ci("run quick b"), (0, ".ci/run quick: 1 passed", ["b"]))
+        last_line = ".ci/run quick: 1 passed; skipped: c"
+        self.assertEqual(self.run_ci("run quick --fresh"), (1, last_line, ["b", "c"]))
+
     def test_failure_is_named_and_repeated(self):
         self.repository(part("a", "false | cat"), part("b", ":"))
         self.assertEqual(self.run_ci("run"), (1, ".ci/run: 1 passed; failed: a", ["a", "b"]))
@@ -198,6 +205,11 @@ class RealTable(unittest.TestCase):
 
     def test_no_gate_part_is_above_ten_minutes(self):
         self.assertEqual([it.name for it in self.table.select("gate") if it.minutes > 10], [])
+
+    def test_quick_needs_no_root_and_no_release_build(self):
+        parts = self.table.with_setup(self.table.select("quick"))
+        self.assertEqual({tool for it in parts for tool in it.tools}, {"cargo", "cc"})
+        self.assertEqual([it.name for it in parts if "release" in it.run.lower()], [])
 
     def test_every_check_script_is_in_the_table(self):
         commands = "\n".join(it.run for it in self.table.parts.values())
