@@ -166,11 +166,11 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
                 return ""
             finding = "cannot use your files, so it probably ran as another user"
         self._has_explained_user = True
-        tag = f"uid{os.geteuid()}"
+        name = f"uid{os.geteuid()}"
         return (
             f"raftq job {info.external_jobid} {finding}, but Snakemake needs jobs that run as you. "
-            f"Start `raftq worker --commands --dedicated --tag {tag}` from your account, and give "
-            f"Snakemake `--default-resources raftq_tags={tag}`. "
+            f"Start `raftq worker --commands --queue {name} --tag {name}` from your account, and "
+            f"give Snakemake `--raftq-queue {name} --default-resources raftq_tags={name}`. "
         )
 
     def cancel_jobs(self, active_jobs: list[Any]) -> None:
