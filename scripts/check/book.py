@@ -21,7 +21,13 @@ from urllib.parse import unquote, urlsplit
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 SUMMARY = DOCS / "SUMMARY.md"
-PAGES_OUTSIDE_DOCS = ["README.md", "CHANGELOG.md", "wire-spec.md", "tests/README.md"]
+PAGES_OUTSIDE_DOCS = [
+    "README.md",
+    "CHANGELOG.md",
+    "wire-spec.md",
+    "tests/README.md",
+    "scripts/README.md",
+]
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 CANNOT_RUN = 77
 
