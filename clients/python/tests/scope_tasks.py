@@ -19,8 +19,12 @@ from pathlib import Path
 from typing import Any, Optional
 
 import raftq
+from raftq._core import _worker
 from raftq._job import _scope
 from support import DEADLINE_S, until
+
+# A stall must not end the wait for a step. The worker scenarios check the real limit.
+_worker.STEP_WAIT_SECONDS_MAX = 3600
 
 app = raftq.App(defaults={"backoff": "1ms", "kill_after": "1m", "lease": "5m"})
 user: ContextVar[Optional[str]] = ContextVar("user", default=None)
@@ -387,6 +391,18 @@ def never_returns(path: Path) -> None:
     job.step("watch", watch)
 
 
+def progresses(path: Path) -> None:
+    job = raftq.current()
+    job.progress(30)
+    time.sleep(0.1)
+    job.progress(60)
+    job.cursor("relayed", 0).save(1)  # The worker has then received a process's reports.
+    if not job.cancelled():
+        note(path, "reported")
+    until(job.cancelled, "the timeout")
+    job.progress(100)
+
+
 def cleans_up(path: Path) -> None:
     try:
         note(path, "started")
@@ -565,6 +581,7 @@ REFUNDING = everywhere(refunds_after_gather, refunds_after_group)
 SCANNING = everywhere(scans, scans_until_a_flag)
 MEETING_THE_ABORT = everywhere(meets_the_abort)
 SAVING_IN_AN_OUTAGE = everywhere(saves_in_an_outage)
+PROGRESSING = everywhere(progresses)
 CLEANING = everywhere(cleans_up, acleans_up)
 TWO_EFFECTS = everywhere(has_two_effects)
 RACING = everywhere(races, retries=1)

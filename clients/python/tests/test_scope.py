@@ -135,6 +135,14 @@ class InCluster(Everywhere, ClusterCase):
         jobs = [task.options(**options).submit(self.new_path(), 0.6) for task in tasks.HEDGING]
         self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["done"] * 2)
 
+    def test_the_last_progress_before_a_timeout_is_sent(self):
+        for task in tasks.PROGRESSING:
+            with self.subTest(task.name):
+                job = task.options(timeout="700ms").submit(path := self.new_path())
+                self.assertRaises(raftq.JobFailed, job.result, DEADLINE_S)
+                if words(path):  # A stall can time out the attempt before its reports.
+                    self.assertEqual(job.progress.percent, 60)
+
     def test_every_kind_of_task_cleans_up(self):
         for task, path, job in self.start(tasks.CLEANING, "started"):
             job.cancel()
@@ -245,7 +253,7 @@ class Workers(ClusterCase):
         statuses = [job.status for _, _, job in returned + held]
         self.assertEqual(statuses, ["completed"] * 2 + ["pending"] * 2)
 
-    def test_a_long_step_is_aborted_after_half_of_kill_after(self):
+    def test_a_long_step_is_aborted_after_half_of_kill_after_and_then_has_all_of_it(self):
         old = self.worker("hasty", "--grace=0")
         started = self.start(tasks.SCANNING, "scanning", kill_after="2s")
         ((_, path, _),) = self.start([tasks.never_returns], "started", kill_after="2s")
@@ -256,7 +264,8 @@ class Workers(ClusterCase):
         self.finish(old, keeper)
         aborted, reported = map(float, words(path)[1:])
         self.assertGreaterEqual(aborted, 1)
-        self.assertAlmostEqual(reported, 2)
+        self.assertGreaterEqual(reported, 3)
+        self.assertAlmostEqual(reported - aborted, 2, delta=0.5)
         for task, _, job in started:
             self.assertEqual((job.status, job.checkpoints()), ("pending", []), task.name)
 

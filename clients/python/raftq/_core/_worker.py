@@ -30,8 +30,8 @@ from ._base import (
     IDLE_THREAD_SECONDS, KEPT_MAX, KILL_AFTER_MS, LEASE_MS_MIN, LEASE_SECONDS, LEAVE_SECONDS, LONG_ATTEMPT_SECONDS,
     Map, OK, OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER,
     RELEASE_JOBS, REPORTS_FIRST_SECONDS, REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RETRY_AFTERS_MAX,
-    RaftqError, Refused,
-    RetryAfter, STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED,
+    RaftqError, Refused, RetryAfter, STEP_WAIT_SECONDS_MAX,
+    STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED,
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
 from ._frames import (
@@ -211,7 +211,7 @@ class Job:
         self._due = math.inf  # while it waits, when to give it back; while it stops, when to report it anyway
         self._log: Callable[[], bytes] = bytes  # the log so far, for a report that precedes the handler's return
         self._kill: Callable[[], object] = bool  # ends the handler's process, if it has one, before such a report
-        self._steps_end = -math.inf  # until when a step of the task library counts as running
+        self._steps_end = -math.inf  # until when its steps can delay an abort at the end of the grace period
         self._has_outcome = False  # whether its task has ended in time, and only waits for steps
         self._incarnation = worker._incarnation
 
@@ -227,12 +227,12 @@ class Job:
         return self._is_dropped or now >= self._times_out
 
     def _is_stopping(self) -> bool:
-        """Whether the grace period is over, and the worker only waits for the attempt's running steps. It does not
+        """Whether the grace period is over, so that only a running step can delay the abort. The worker does not
         wait for a job that the requeue could fail."""
         return clock() >= self._worker._stop_at and not self.at_most_once and not self._has_interruption_limit
 
     def _note_steps(self, is_running: bool) -> None:
-        """Notes whether a step is running. After the last one, the handler has a moment to return its result."""
+        """Notes whether the worker should wait for the attempt's steps. If not, the handler has a moment to return."""
         self._steps_end = math.inf if is_running else clock() + 2 * TURN_SECONDS
 
     def _keep_outcome(self) -> None:
@@ -942,16 +942,21 @@ class Worker:
         self._changed.notify_all()
 
     def _end_grace(self, now: float) -> None:
-        """Cancels the handlers that are not in a step. A step gets half of `kill_after`, and the cleanup the rest."""
+        """Cancels the handlers, after a short wait for those that were in a step. `kill_after` follows that wait."""
         spared = set()
         for job in self._running.values():
-            if (job._has_outcome or job._is_stopping()) and job._times_out > self._stop_at:
-                due = self._stop_at + job._kill_after
-                # A timeout during this wait has cancelled the handler, which is cleaning up.
-                is_ending = job._has_outcome or now >= job._times_out
-                if now < (due if is_ending else min(job._steps_end, due - job._kill_after / 2)):
-                    job._due = due
-                    spared.add(job)
+            if job._times_out <= self._stop_at:
+                continue
+            if job._has_outcome:
+                end = job._due = self._stop_at + job._kill_after
+            elif not job._is_stopping():
+                continue
+            elif now >= job._times_out:  # a timeout during the wait has cancelled the handler, which is cleaning up
+                end = job._times_out + job._kill_after
+            else:
+                end = min(job._steps_end, self._stop_at + min(job._kill_after / 2, STEP_WAIT_SECONDS_MAX))
+            if now < end:
+                spared.add(job)
         self._interrupt_all(spared)
 
     def _interrupt_all(self, spared: Optional[Set[Job]] = None) -> None:

@@ -71,7 +71,7 @@ class Context:
     """Whether the cluster can use a retry for a chosen delay. That needs level 9."""
     _kill_after: float = field(default=KILL_AFTER_MS / 1000, repr=False)
     _is_stopping: Callable[[], bool] = field(default=bool, repr=False)
-    """Whether the grace period is over, and the worker only waits for the running steps."""
+    """Whether the grace period is over, so that only nested steps can start."""
     _is_overdue: Callable[[], bool] = field(default=bool, repr=False)
     _has_yielded: bool = field(default=False, repr=False, compare=False)
     """Unused, but a parameter of the released constructor."""
@@ -83,7 +83,7 @@ class Context:
     _main_task: asyncio.Task[Any] | None = field(default=None, repr=False, compare=False)
     """Set while an async task's own coroutine runs."""
     _note_steps: Callable[[bool], object] = field(default=bool, repr=False, compare=False)
-    """Tells the worker whether a step is running."""
+    """Tells the worker whether to wait for the attempt when the grace period has ended."""
     _keep_outcome: Callable[[], object] = field(default=bool, repr=False, compare=False)
     """Tells the worker that the task has ended, and that only its steps are running."""
 

@@ -113,7 +113,8 @@ class Scope:
             if run in self._runs:
                 self._runs.remove(run)
             self._changed.notify_all()
-            if run.is_step and not self._has_steps():
+            # After the grace period, the wait continues, because a commit may follow the step.
+            if run.is_step and not self._has_steps() and not self._context._is_stopping():
                 self._context._note_steps(False)
 
     def close(self) -> int:
@@ -121,16 +122,16 @@ class Scope:
         Returns the number of steps that are still running."""
         context = self._context
         deadline = time.monotonic() + context._kill_after
+        has_ended_in_grace = not context._is_stopping()
         if self._has_calls() and not self._is_closed:
             context._keep_outcome()
         with self._lock:
-            # The task may have taken the held step for a slow one, so its outcome must not count.
-            while self._has_held_step and not context._is_cancelled():
-                self._changed.wait(CANCEL_CHECK_S)
+            if self._has_held_step:
+                self._wait_for_abort()
             while self._has_calls() and time.monotonic() < deadline:
                 if self._is_closed or context._is_overdue():
                     break
-                if context._is_stopping() and not context._is_cancelled():
+                if has_ended_in_grace and context._is_stopping() and not context._is_cancelled():
                     deadline = min(deadline, time.monotonic() + context._kill_after / 2)
                 self._changed.wait(CANCEL_CHECK_S)
             self._is_closed = True
@@ -144,7 +145,17 @@ class Scope:
                 self._changed.wait(CANCEL_CHECK_S)
             return len(self._runs)
 
+    def _wait_for_abort(self) -> None:
+        """A task may have taken a held step for a slow one, so its outcome must not count."""
+        context = self._context
+        while self._has_steps() and not context._is_cancelled():
+            self._changed.wait(CANCEL_CHECK_S)
+        context._note_steps(False)
+        while not context._is_cancelled():
+            self._changed.wait(CANCEL_CHECK_S)
+
     def _admit(self) -> Run | None:
+        """Returns None for a step that is held. If no other is running, that ends the wait."""
         context = self._context
         with self._lock:
             parent, is_first = self.check(), not self._has_steps()

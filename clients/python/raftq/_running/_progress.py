@@ -24,6 +24,8 @@ class ProgressReporter:
         self._is_closed = False
 
     def report(self, percent: int, note: str | None) -> None:
+        if self._job.cancelled():
+            return
         self._latest = percent, note
         with self._lock:
             if self._sender is None and not self._is_closed:
@@ -33,7 +35,7 @@ class ProgressReporter:
                 self._sender = thread, closed
 
     def close(self) -> None:
-        """Sends the last value, which must precede the attempt's report."""
+        """Sends the last value from before any abort. It must precede the attempt's report."""
         self._is_closed = True
         if self._latest is None:  # A report that sets it later finds the reporter closed.
             return
@@ -47,11 +49,13 @@ class ProgressReporter:
         sent = None
         while True:
             is_last, latest = closed.is_set(), self._latest
-            if latest and latest != sent and not self._job.cancelled():
+            if latest and latest != sent and not self._job._is_withdrawn:
                 try:
                     self._client.progress(self._job.id, self._job.fence, *latest, timeout=TIMEOUT_S)
                     sent = latest
                 except RaftqError as error:
+                    if self._job.cancelled():  # The cluster may have ended the attempt.
+                        return
                     job_id = self._job.id.hex()
                     _warn("progress", f"cannot report the progress of job {job_id}: {error}")
             if is_last:
