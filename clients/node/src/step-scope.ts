@@ -13,6 +13,8 @@ export interface StepHost {
   poll(): void;
   /** Aborts `signal`. The handler's outcome stands. */
   abort(reason: Aborted): void;
+  /** Called when the first step starts, and when the last running one ends. */
+  noteSteps?(isRunning: boolean): void;
 }
 
 /** How a handler has ended. */
@@ -117,28 +119,31 @@ export class StepScope {
     this.checkRunning();
     if (this.#interrupt && !this.#isInStep()) {
       this.#hasHeldStep = true;
-      this.#interruptIfDue();
+      this.#interruptUnlessInStep();
       // An earlier rejection would run the handler's cleanup while its other steps still run.
       while (!this.signal.aborted) await this.#changed();
       this.checkRunning();
     }
     const frame = { scope: this, isRunning: true };
-    this.#running++;
+    if (this.#running++ === 0) this.#host.noteSteps?.(true);
     try {
       const value = await frames.run(frame, work).finally(() => (frame.isRunning = false));
       await save(value);
       return value;
     } finally {
-      this.#running--;
-      // A handler with nothing left to do ends within this turn.
-      if (this.#interrupt) void nextTurn().then(() => this.#interruptIfDue());
+      if (--this.#running === 0) this.#host.noteSteps?.(false);
+      // A handler that has not ended continues, because a commit may follow the step.
+      if (this.#ending && this.#hasHeldStep) this.#interruptUnlessInStep();
     }
   }
 
-  /** Ends the grace period. Calls `interrupt` as soon as no step is running. */
+  /**
+   * Ends the grace period. If a step is running, `interrupt` is called only once nothing can follow
+   * but another step. The worker limits that wait.
+   */
   stop(interrupt: () => void): void {
     this.#interrupt = interrupt;
-    this.#interruptIfDue();
+    if (!this.#ending) this.#interruptUnlessInStep();
   }
 
   /**
@@ -153,6 +158,7 @@ export class StepScope {
     if (!this.#endedInTime) this.#waitEndMs = performance.now() + this.#killAfterMs;
     if (!this.signal.aborted) this.#endedInTime = ending;
     this.#ending = ending;
+    if (this.#hasHeldStep) this.#interruptUnlessInStep();
     await this.#waitWhile(isBusy);
     this.#ending = undefined;
     // An abort can still cut the hooks short.
@@ -183,9 +189,8 @@ export class StepScope {
     return frame?.scope === this && frame.isRunning;
   }
 
-  #interruptIfDue(): void {
-    if (this.#running > 0 || this.signal.aborted) return;
-    if (!this.#ending || this.#hasHeldStep) this.#interrupt?.();
+  #interruptUnlessInStep(): void {
+    if (this.#running === 0 && !this.signal.aborted) this.#interrupt?.();
   }
 
   async #waitWhile(holds: () => boolean): Promise<void> {

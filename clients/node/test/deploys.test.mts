@@ -24,7 +24,7 @@ const UNWOUND = ['catch shutdown', 'finally', 'hook', 'onStop'];
 const FINISHED = ['finally', 'hook', 'onStop'];
 let queues = 0;
 
-/** Runs a job until its worker has stopped. With the default `killAfter`, a needless wait hangs. */
+/** Runs a job until its worker has stopped. */
 async function deploy(
   t: TestContext,
   { grace = 0, killAfter = '1h', flags = [] as string[] },
@@ -130,7 +130,31 @@ void describe('a deploy', { concurrency: 4 }, () => {
     assert.deepEqual(seen, { status: 'pending', saved, events: ['nested', ...UNWOUND] });
   });
 
-  test('aborts other work as soon as the running step is saved', async (t) => {
+  const commit = async ({ signal }: RunningJob, events: string[]) => {
+    await sleep(200, undefined, { signal });
+    events.push('commit');
+  };
+
+  test('lets a commit and a save follow the running step', async (t) => {
+    const seen = await deploy(t, {}, async (job, stop, events) => {
+      await job.step('a', stop);
+      await commit(job, events);
+      await (await job.cursor('b', 0)).save(1);
+    });
+    const events = ['commit', ...FINISHED];
+    assert.deepEqual(seen, { status: 'completed', saved: ['a', 'b'], events });
+  });
+
+  test('aborts the next step after a step that has failed', async (t) => {
+    const seen = await deploy(t, {}, async (job, stop, events) => {
+      await job.step('a', () => stop().then(() => Promise.reject(new Error()))).catch(nothing);
+      await commit(job, events);
+      await job.step('b', nothing);
+    });
+    assert.deepEqual(seen, { status: 'pending', saved: [], events: ['commit', ...UNWOUND] });
+  });
+
+  test('aborts other work after the running step once the wait is over', async (t) => {
     const seen = await deploy(t, {}, async (job, stop) => {
       await job.step('a', stop);
       await aborted(job);

@@ -19,6 +19,9 @@ const HELD_MAX = 256;
 /** How long an attempt waits for the handler of its job's earlier attempt, or for a device. */
 const PREDECESSOR_MS = 10_000;
 
+/** Maximum wait for a running step after the grace period. */
+const STEP_WAIT_MS_MAX = 5000;
+
 /** `uncaught` means that code which the handler started has thrown an error that nothing caught. */
 type Cause = AbortCause | 'uncaught';
 
@@ -34,8 +37,10 @@ interface Attempt {
    * abort, or the wait for rejections after the handler has returned.
    */
   deadline: number;
-  /** When the grace period ended. The running steps and the cleanup share `killAfter` from then. */
+  /** When the grace period ended. */
   overdueAt?: number;
+  /** A step is running, or has run since `overdueAt`. A blocked runner could not be asked. */
+  isInStep?: boolean;
   aborted?: { why: Cause; message: string };
 }
 
@@ -56,6 +61,7 @@ export interface Owner {
 
 const isLeased = ({ leaseMs }: Attempt) => leaseMs > ORDINARY_LEASE_MS;
 const killAfterMs = ({ job }: Attempt) => job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT;
+const stepWaitMs = (attempt: Attempt) => Math.min(killAfterMs(attempt) / 2, STEP_WAIT_MS_MAX);
 const idOf = ({ job: { id, fence } }: Attempt): AttemptId => ({ id, fence });
 
 /** Returns what the handler is told. Programs may switch exhaustively over `AbortCause`. */
@@ -192,6 +198,11 @@ export class Attempts {
     if (attempt) Object.assign(attempt.job, budget);
   }
 
+  noteSteps(key: string, isRunning: boolean): void {
+    const attempt = this.#running.get(key);
+    if (attempt && (isRunning || attempt.overdueAt === undefined)) attempt.isInStep = isRunning;
+  }
+
   finished(key: string, outcome: Outcome, stands: boolean): void {
     const attempt = this.#running.get(key);
     const job = attempt?.job ?? this.#stuck.get(key);
@@ -231,7 +242,9 @@ export class Attempts {
     const attempt = this.#running.get(key) ?? this.#waiting.get(key);
     if (!attempt || attempt.aborted) return;
     attempt.aborted = { why, message };
-    attempt.deadline = (attempt.overdueAt ?? performance.now()) + killAfterMs(attempt);
+    // Only the wait for a step comes on top of `killAfter`, and not that for a blocked event loop.
+    const since = attempt.isInStep ? undefined : attempt.overdueAt;
+    attempt.deadline = (since ?? performance.now()) + killAfterMs(attempt);
     if (this.#waiting.delete(key)) this.#skip(attempt, message);
     else this.#owner.send({ type: 'abort', key, ...abortReason(why, message) });
   }
@@ -242,13 +255,13 @@ export class Attempts {
     }
   }
 
-  /** Called at every tick after the grace period. Running steps get half of `killAfter`. */
+  /** Called at every tick after the grace period. */
   abortOverdue(): void {
     const now = performance.now();
     for (const attempt of [...this.#waiting.values(), ...this.#running.values()]) {
       const { key, job, startedAt, overdueAt } = attempt;
       const isLimited = job.at_most_once === true || job.has_interruption_limit !== false;
-      const waitMs = isLimited || startedAt === undefined ? 0 : killAfterMs(attempt) / 2;
+      const waitMs = isLimited || startedAt === undefined ? 0 : stepWaitMs(attempt);
       attempt.overdueAt ??= now;
       if (now >= attempt.overdueAt + waitMs) this.abort(key, 'shutdown', SHUTDOWN_MESSAGE);
       else if (overdueAt === undefined) this.#owner.send({ type: 'overdue', key });

@@ -43,6 +43,7 @@ export type ToProtocol =
   | { type: 'log'; key: string; text: string; omitted: number }
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'revised'; key: string; budget: RetryBudget }
+  | { type: 'steps'; key: string; isRunning: boolean }
   /** `stands`: the handler had ended before any timeout or shutdown. */
   | { type: 'finished'; key: string; outcome: Outcome; stands: boolean }
   /** The runner has aborted an overdue attempt. */
@@ -57,7 +58,7 @@ export type ToRunner =
   /** One message, so that the jobs finish together and can share a report. */
   | { type: 'start'; jobs: Assignment[] }
   | { type: 'abort'; key: string; why: AbortCause; message: string }
-  /** The grace period has ended. The runner aborts the attempt once no step is running. */
+  /** The grace period has ended. The runner aborts the attempt unless a step is running. */
   | { type: 'overdue'; key: string }
   | { type: 'info' | 'warn'; message: string }
   /** `timeout` is set if the attempt has failed for that reason. */

@@ -152,6 +152,8 @@ export class Protocol {
         return this.#attempts.progress(message.key, message.percent, message.note);
       case 'revised':
         return this.#attempts.revised(message.key, message.budget);
+      case 'steps':
+        return this.#attempts.noteSteps(message.key, message.isRunning);
       case 'finished':
         return this.#attempts.finished(message.key, message.outcome, message.stands);
       case 'interrupted':

@@ -208,6 +208,7 @@ class Runner {
         this.#app.monitor.warn(`${label(job)}: ${reason.message}`);
         abort.abort(reason);
       },
+      noteSteps: (isRunning) => this.send({ type: 'steps', key, isRunning }),
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
