@@ -5,8 +5,9 @@ import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 
-import { type Aborted, App, type AppOptions, type Job, type TaskOptions } from 'raftq';
+import { type Aborted, App, type AppOptions, type Job, RetryAfter, type TaskOptions } from 'raftq';
 
 import { CASES, failure, numbers } from './behaviour.mjs';
 import { awaitFile, awaitSignalled, hang, outlastLease, spin } from './blocking-app.mjs';
@@ -211,6 +212,31 @@ void describe('a worker', { concurrency: 6 }, () => {
     await until('the last row', async () => (await job.info()).progress?.note === 'row 1000');
     finish.open();
   });
+
+  const ENDINGS: Record<string, (signal: AbortSignal) => Promise<unknown>> = {
+    result: () => Promise.resolve(),
+    error: () => Promise.reject(new Error('planned')),
+    delay: () => Promise.reject(new RetryAfter('1h')),
+    timeout: (signal) => sleep(60_000, null, { signal }),
+  };
+  for (const [ending, end] of Object.entries(ENDINGS)) {
+    test(`sends the last progress before its ${ending}`, async (t) => {
+      const app = newApp();
+      const options = { queue: `last-${ending}`, retries: 0 };
+      const limit = ending === 'timeout' ? { timeout: '2s' as const } : {};
+      const job = await app.task('ends', { ...options, ...limit }, (_: void, job) => {
+        job.progress(50, 'half');
+        job.progress(100, 'done');
+        return end(job.signal);
+      }).submit();
+      work(t, app);
+      const { progress } = await until('the outcome', async () => {
+        const info = await job.info();
+        return info.finishedAt || info.attempt > 1 ? info : undefined;
+      });
+      assert.deepEqual(progress, { percent: 100, note: 'done' });
+    });
+  }
 
   test('stops with an error once stuck handlers fill its slots', async () => {
     const app = newApp();

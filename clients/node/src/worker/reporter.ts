@@ -5,6 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Assignment, Outcome } from '../attempt.js';
 import { type Transport, isDenial, isTemporary } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
+import { type Progress, ProgressSender } from './progress.js';
 
 // A request may have 128 reports and 4 MiB. One report, with its escapes, stays below 3 MiB.
 const BATCH_REPORTS_MAX = 128;
@@ -18,9 +19,6 @@ const WARNING_INTERVAL_MS = 60_000;
 
 /** How long a node that rejects `reserve` is assumed not to have been upgraded. */
 const OLD_NODE_MS = 60_000;
-
-/** Minimum time between two progress reports of an attempt. */
-const PROGRESS_MS = 250;
 
 export type AttemptId = Pick<Assignment, 'id' | 'fence'>;
 
@@ -79,8 +77,8 @@ export class Reporter {
   #inFlight = 0;
   #oldNodeUntil = 0;
   #warningDue = 0;
-  /** By fence: the newest unsent progress of each attempt that has sent some recently. */
-  readonly #progress = new Map<Assignment['fence'], { percent: number; note: string } | null>();
+  /** By fence: the running attempts that have reported progress. */
+  readonly #progress = new Map<Assignment['fence'], ProgressSender>();
 
   constructor(transport: Transport, worker: string, owner: Owner) {
     this.#transport = transport;
@@ -114,23 +112,25 @@ export class Reporter {
   report(job: AttemptId, outcome: Outcome | Requeue, stderr = '', isLeased = false): void {
     const { id, fence } = job;
     const report = { id, fence, ...outcome, ...(stderr ? { stderr } : {}) };
-    this.#progress.delete(fence);
-    if (!this.#isSupported(report) || this.#unacknowledged.has(fence)) return;
-    const bytes = Buffer.byteLength(JSON.stringify(report));
-    this.#queue.push({ report, bytes, stage: 'batched' });
+    if (!this.#isSupported(report) || this.#unacknowledged.has(fence)) return this.forget(job);
     this.#unacknowledged.set(fence, { id, fence, isLeased });
-    // Attempts that finish together share a request.
-    if (this.#queue.length === 1) setImmediate(() => this.#flush());
+    // The cluster rejects progress that arrives after the outcome.
+    const sending = this.#progress.get(fence)?.finish();
+    this.#progress.delete(fence);
+    if (sending) void sending.then(() => this.#enqueue(report));
+    else this.#enqueue(report);
   }
 
   progress(job: Assignment, percent: number, note: string): void {
-    const isSending = this.#progress.has(job.fence);
-    this.#progress.set(job.fence, { percent, note });
-    if (!isSending) void this.#sendProgress(job);
+    let sender = this.#progress.get(job.fence);
+    sender ??= new ProgressSender((value) => this.#sendProgress(job, value));
+    this.#progress.set(job.fence, sender);
+    sender.set({ percent, note });
   }
 
   /** Stops sending the progress of an attempt that ends without a report. */
   forget({ fence }: AttemptId): void {
+    this.#progress.get(fence)?.stop();
     this.#progress.delete(fence);
   }
 
@@ -138,20 +138,22 @@ export class Reporter {
     return this.hasLeases || !requeueKey(report);
   }
 
-  async #sendProgress({ id, fence }: Assignment): Promise<void> {
-    for (let latest; (latest = this.#progress.get(fence));) {
-      this.#progress.set(fence, null);
-      const body = { fence, ...latest };
-      try {
-        await this.#transport.request('POST', `jobs/${id}:progress`, { body });
-      } catch (error) {
-        // Progress is advisory, and heartbeats detect whatever made this request fail.
-        const mayPass = error instanceof RaftqError && isRetryable(error.code);
-        if (mayPass && this.#progress.get(fence) === null) this.#progress.set(fence, latest);
-      }
-      await sleep(PROGRESS_MS);
+  #enqueue(report: Report): void {
+    const bytes = Buffer.byteLength(JSON.stringify(report));
+    this.#queue.push({ report, bytes, stage: 'batched' });
+    // Attempts that finish together share a request.
+    if (this.#queue.length === 1) setImmediate(() => this.#flush());
+  }
+
+  /** Returns false if the request should be repeated. */
+  async #sendProgress({ id, fence }: AttemptId, value: Progress): Promise<boolean> {
+    try {
+      await this.#transport.request('POST', `jobs/${id}:progress`, { body: { fence, ...value } });
+      return true;
+    } catch (error) {
+      // Progress is advisory, and heartbeats detect whatever made this request fail.
+      return !(error instanceof RaftqError && isRetryable(error.code));
     }
-    this.#progress.delete(fence);
   }
 
   #flush(): void {

@@ -1,0 +1,63 @@
+// Sends an attempt's progress: only the newest value, and at a limited rate.
+
+/** Minimum time between two requests while the attempt runs. */
+const INTERVAL_MS = 250;
+
+/** Progress is not worth delaying the attempt's outcome for longer. */
+const FINISH_MS = 2000;
+
+export interface Progress {
+  percent: number;
+  note: string;
+}
+
+export class ProgressSender {
+  /** Never rejects. Returns false if the value should be sent again. */
+  readonly #request: (value: Progress) => Promise<boolean>;
+  #unsent: Progress | undefined;
+  #inFlight: Promise<void> | undefined;
+  #pause: NodeJS.Timeout | undefined;
+  #isStopped = false;
+
+  constructor(request: (value: Progress) => Promise<boolean>) {
+    this.#request = request;
+  }
+
+  set(value: Progress): void {
+    this.#unsent = value;
+    if (!this.#inFlight && !this.#pause) this.#sendNext();
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    clearTimeout(this.#pause);
+  }
+
+  /** Stops, and sends the last value without a pause. Returns nothing if that has arrived. */
+  finish(): Promise<void> | undefined {
+    this.stop();
+    if (!this.#inFlight && !this.#unsent) return undefined;
+    const sendLast = async () => {
+      await this.#inFlight;
+      if (this.#unsent) await this.#request(this.#unsent);
+    };
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, FINISH_MS);
+      void sendLast().then(() => {
+        clearTimeout(timer);
+        resolve();
+      });
+    });
+  }
+
+  #sendNext(): void {
+    const value = this.#unsent;
+    this.#unsent = this.#pause = undefined;
+    if (!value) return;
+    this.#inFlight = this.#request(value).then((isDone) => {
+      this.#inFlight = undefined;
+      if (!isDone) this.#unsent ??= value;
+      if (!this.#isStopped) this.#pause = setTimeout(() => this.#sendNext(), INTERVAL_MS);
+    });
+  }
+}
