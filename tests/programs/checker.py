@@ -41,6 +41,9 @@ LATE_JOB_MS = 100
 # Clocks and timers are rounded, so the grace period can seem this short.
 GRACE_MS_MIN = GRACE_MS - 20
 
+# How long a running step can delay the abort after the grace period.
+STEP_WAIT_MS_MAX = 5000
+
 
 class Violation(NamedTuple):
     rule: int
@@ -156,6 +159,11 @@ class Checker:
     def has_outlasted_grace(self, attempt: Attempt) -> bool:
         end = attempt.exit or attempt.events[-1]
         return end["ms"] - self.stops[attempt.start["worker"]]["ms"] >= GRACE_MS_MIN
+
+    def has_outlasted_wait(self, attempt: Attempt, end: dict) -> bool:
+        # Half of the wait is left for the save.
+        late_ms = end["ms"] - self.stops[attempt.start["worker"]]["ms"] - GRACE_MS
+        return late_ms > STEP_WAIT_MS_MAX // 2
 
     def check_jobs(self, program):
         for job in program["jobs"]:
@@ -285,6 +293,8 @@ class Checker:
             return "steps of jobs with a timeout"
         if end is None:
             return None
+        if self.is_deployed(attempt) and self.has_outlasted_wait(attempt, end):
+            return "steps that outlasted the wait of a deploy"
         is_aborted = end["outcome"] == "aborted"
         has_failed_sibling = any(each["outcome"] == "failed" for each in attempt.all("end"))
         if is_aborted and has_failed_sibling and self.language == "rust":

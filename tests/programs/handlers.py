@@ -48,7 +48,7 @@ CASES = [
 ]
 ABORTS = ("grace", "timeout", "cancel")
 
-# A stopping worker waits half of this for a step that never finishes.
+# For a step that never finishes. Half of this is the longest wait of a stopping worker.
 STUCK_KILL_AFTER_MS = 10_000
 
 GATE: Op = {"op": "gate", "name": "open"}

@@ -3,7 +3,7 @@
 import unittest
 
 import generator
-from checker import GRACE_MS_MIN, LATE_JOB_MS, LATE_JOBS_MAX, check
+from checker import GRACE_MS_MIN, LATE_JOB_MS, LATE_JOBS_MAX, STEP_WAIT_MS_MAX, check
 
 STEP = {"op": "step", "name": "a"}
 STOP = {"event": "stop", "worker": "worker-1", "ms": 0}
@@ -99,10 +99,11 @@ class Deploys(Case):
         first = [event("start", 1), begin(1), STOP, end(1, outcome, ms=ms), event("exit", 1, ms=ms)]
         return judge(first + whole(2))
 
-    def test_running_step_has_half_of_kill_after(self):
+    def test_running_step_has_a_wait_after_the_grace(self):
+        ms = generator.GRACE_MS + STEP_WAIT_MS_MAX // 2
         for outcome in ("aborted", "ok"):
-            self.expect(self.interrupted(outcome, generator.KILL_AFTER_MS // 2), 3)
-            self.expect(self.interrupted(outcome, generator.KILL_AFTER_MS // 2 + 1), excused=1)
+            self.expect(self.interrupted(outcome, ms), 3)
+            self.expect(self.interrupted(outcome, ms + 1), excused=1)
 
     def test_attempt_has_the_whole_grace_unless_it_fails(self):
         first = [event("start", 1), STOP]

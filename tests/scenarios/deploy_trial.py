@@ -1,36 +1,25 @@
 #!/usr/bin/env python3
 """Runs jobs of 25 one-second steps through three deploys, in every library and in a shell script.
 
-Every deploy must interrupt every job, and no step may run twice. It needs what `run.py` needs.
+Every deploy must interrupt every job, and no step of a task may run twice. A command's step gets no
+wait, so each deploy may repeat one. It needs what `run.py` needs.
 """
 
 import argparse
 import os
 import signal
 import time
-from dataclasses import replace
 from pathlib import Path
 
-from run import CLIENTS, HERE, existing, library
+from run import HERE, add_library_options, existing, library
 from step_trial import is_drained, judge
-from world import Job, Library, World, until
+from world import Job, World, until
 
 INTERFACES = ["shell", "python", "node", "rust"]
 STEPS = 25
 DEPLOYS = 3
 GRACE_SECONDS = 2
 WAIT_SECONDS_MAX = 300
-
-# A shell step starts several processes. With 100 scripts at once on two cores, a one-second step
-# takes longer than the half of `kill_after` that it is promised.
-CONCURRENT_SCRIPTS = 10
-
-
-def interface(name: str, options: argparse.Namespace) -> Library:
-    """Returns a worker that runs all jobs at once."""
-    command = [existing(options.raftq), "worker", "--commands", "--grace", "{grace}s"]
-    worker = Library(name, command, {}) if name == "shell" else library(name, options)
-    return replace(worker, command=[*worker.command, "--slots", str(options.jobs)])
 
 
 def submit(world: World, name: str) -> Job:
@@ -53,27 +42,26 @@ def wait_for_run(jobs: list[Job], count: int) -> None:
         until(f"run {count} of {job.id}", lambda job=job: runs(job) >= count, WAIT_SECONDS_MAX)
 
 
-def run_jobs(name: str, count: int, options: argparse.Namespace) -> list[tuple[int, int]]:
+def run_jobs(name: str, options: argparse.Namespace) -> list[tuple[int, int]]:
     """Returns each job's numbers of interruptions and of repeated steps."""
-    with World(existing(options.raftq), interface(name, options)) as world:
+    with World(existing(options.raftq), library(name, options)) as world:
         world.cluster()
-        jobs = [submit(world, name) for _ in range(count)]
+        jobs = [submit(world, name) for _ in range(options.jobs)]
         for deploy in range(1, DEPLOYS + 1):
-            worker = world.worker(grace=GRACE_SECONDS)
+            worker = world.worker(grace=GRACE_SECONDS, slots=options.jobs)
             wait_for_run(jobs, deploy)
             # Not the whole group, as with systemd's KillMode=mixed.
             os.kill(worker.pid, signal.SIGTERM)
-        world.worker()
+        world.worker(slots=options.jobs)
         until("the jobs finish", lambda: is_drained(world), WAIT_SECONDS_MAX)
         return [(runs(job) - 1, judge(world, job, STEPS)[1]) for job in jobs]
 
 
 def trial(name: str, options: argparse.Namespace) -> bool:
-    started, jobs = time.monotonic(), []
-    while left := options.jobs - len(jobs):
-        jobs += run_jobs(name, min(left, CONCURRENT_SCRIPTS) if name == "shell" else left, options)
-    interruptions, repeated = [count for count, _ in jobs], sum(count for _, count in jobs)
-    has_passed = not repeated and set(interruptions) == {DEPLOYS}
+    started, jobs = time.monotonic(), run_jobs(name, options)
+    interruptions, repeats = zip(*jobs)
+    repeated, allowed = sum(repeats), DEPLOYS if name == "shell" else 0
+    has_passed = max(repeats) <= allowed and set(interruptions) == {DEPLOYS}
     print(
         f"{name}: {len(jobs)} jobs of {STEPS} steps, {DEPLOYS} deploys,",
         f"{sum(interruptions)} interruptions, {repeated} steps repeated;",
@@ -89,8 +77,7 @@ def main() -> int:
     add("raftq", type=Path, help="the server's binary")
     add("--only", choices=INTERFACES, action="append", help="default: all")
     add("--jobs", type=int, default=100, help="jobs per interface (default 100)")
-    add("--rust-worker", type=Path, help="default: in ../debug/examples")
-    add("--node-package", type=Path, default=CLIENTS / "node")
+    add_library_options(parser)
     options = parser.parse_args()
     return int(not all([trial(name, options) for name in options.only or INTERFACES]))
 

@@ -14,7 +14,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from run import CLIENTS, HERE, existing, library
+from run import HERE, add_library_options, existing, library
 from world import Job, Library, World, expect, until
 
 INTERFACES = ["shell", "http", "python", "node", "rust"]
@@ -116,8 +116,7 @@ def main():
     parser.add_argument("--only", choices=INTERFACES, action="append", help="default: all")
     parser.add_argument("--jobs", type=int, default=500, help="jobs per interface (default 500)")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rust-worker", type=Path, help="default: in ../debug/examples")
-    parser.add_argument("--node-package", type=Path, default=CLIENTS / "node")
+    add_library_options(parser)
     options = parser.parse_args()
     for name in options.only or INTERFACES:
         trial(name, options)
