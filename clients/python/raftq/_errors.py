@@ -2,23 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from . import _core
 from ._options import Duration, delay_ms
-
-_CONSEQUENCE = re.compile(r"prerequisite ([0-9a-f]{32}) |\d+ of the \d+ jobs of its batch ")
-
-
-def is_consequence(error: str) -> bool:
-    """Whether a job with this error never ran, because an earlier step failed."""
-    return _CONSEQUENCE.match(error) is not None
-
-
-def failed_prerequisite(error: str) -> bytes | None:
-    match = _CONSEQUENCE.match(error)
-    return bytes.fromhex(match[1]) if match and match[1] else None
 
 
 class RetryAfter(_core.RetryAfter):

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 
 from ._cluster._checkpoints import Write, check_totals
 from ._core import FINAL, Map
-from ._errors import AttemptEnded, is_consequence
+from ._core._phrases import _is_consequence
+from ._errors import AttemptEnded
 
 # The cluster describes no more stages of a workflow.
 STAGES_MAX = 500
@@ -128,6 +129,6 @@ def _counts(jobs: Sequence[MemoryJob]) -> Map:
 
 def _first_failure(jobs: Sequence[MemoryJob]) -> MemoryJob | None:
     def rank(job: MemoryJob) -> tuple[bool, bool, int]:
-        return is_consequence(job.state["error"]), job.status == "cancelled", job.finish_order
+        return _is_consequence(job.state["error"]), job.status == "cancelled", job.finish_order
 
     return min((job for job in jobs if job.is_retryable), key=rank, default=None)

@@ -26,6 +26,7 @@ from ._core import (
     Refused,
     Result,
 )
+from ._core._phrases import _PREREQUISITE
 from ._errors import JobFailed
 from ._job._context import Context
 from ._job._event_loop import EventLoop
@@ -281,7 +282,7 @@ class MemoryQueue:
                 if dependent.status != "pending":
                     continue
                 if job.status != "completed" and dependent.request.get("after_failed") != "run":
-                    error = f"prerequisite {job.state['id'].hex()} {job.status}"
+                    error = f"{_PREREQUISITE}{job.state['id'].hex()} {job.status}"
                     dependent.state.update(status="failed", error=error, finished_ms=self._now_ms)
                     finished.append(dependent)
                 elif not dependent.waits_for:

@@ -7,13 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from .._core import FAILED_PRECONDITION, Map, RaftqError, Refused
+from .._core._phrases import _PURGED_INPUT
 from ._backend import Backend
 
 # Running jobs can add jobs, so a workflow is read again until nothing is left to cancel.
 CANCEL_PASSES_MAX = 16
-
-# In the error of a job that fails at its retry.
-_PURGED_INPUT = "was purged and is not known to have completed"
 
 
 @dataclass(frozen=True)
@@ -97,7 +95,7 @@ def retry_workflow(backend: Backend, job_id: bytes, restart: bool) -> int:
         if error := rejected.get(each):
             text = f"retried {count} of {len(ids)} jobs, but not job {each.hex()}: {error.args[0]}"
             raise Refused(text, error.code, error.name)
-    if (first := after.get("first_failure")) and _PURGED_INPUT in first["error"]:
+    if (first := after.get("first_failure")) and _PURGED_INPUT.is_in(first["error"]):
         raise _refusal(f"job {first['id'].hex()} failed again: {first['error']}")
     return count
 

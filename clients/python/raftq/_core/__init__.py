@@ -14,6 +14,7 @@ from . import (
     _dial,
     _frames,
     _heartbeats,
+    _phrases,
     _pool,
     _selftest,
     _worker,
@@ -41,6 +42,7 @@ from ._worker import _StopSignals as _StopSignals
 
 _MODULES = (
     _base,
+    _phrases,
     _frames,
     _dial,
     _connection,

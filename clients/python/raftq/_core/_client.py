@@ -27,6 +27,7 @@ from ._base import (
     GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS,
     POLL_SECONDS, _BULK_ACTIONS, _BadCredentials, _DIAL_SECONDS, _READ_FULL_OUTPUT, _TlsFailed, _UNREPEATABLE,
     _WORKER_KINDS, clock, log)
+from ._phrases import _HAS_OPEN_ELEMENTS, _NEEDS_ELEMENTS, _Phrase
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
     _needs_body, new_job_id, parts_of, submit_body, wait_body, with_streams)
@@ -35,13 +36,8 @@ from ._pool import _Connections, _Lease, _Pool
 
 
 # --- the client (§13) -----------------------------------------------------------------------------------------------
-# How the refusals to change an array without its elements start (§11).
-_HAS_OPEN_ELEMENTS = "the array has unfinished elements"
-_NEEDS_ELEMENTS = "an array is retried through its elements"
-
-
-def _is_refusal(result: Result, start: str) -> bool:
-    return isinstance(result, Refused) and str(result.args[0]).startswith(start)
+def _is_refusal(result: Result, phrase: _Phrase) -> bool:
+    return isinstance(result, Refused) and phrase.is_in(str(result.args[0]))
 
 
 def _element_ids(array: bytes, members: Map) -> List[bytes]:

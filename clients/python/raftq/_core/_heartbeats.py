@@ -21,6 +21,7 @@ from ._base import (
     BATCH_UPDATE_JOB_STATUS, ERROR_BYTES_MAX, FAILED_PRECONDITION, HEARTBEAT, HEARTBEAT_SECONDS, HEDGE_SECONDS,
     HELD_MAX, LATE_SECONDS, LEASE_SECONDS, Map, NODES_MAX, NOT_LEADER, PAUSE_FIRST, PAUSE_SOON, REPORTS_MAX, RaftqError,
     Refused, SILENT_SECONDS, TURN_SECONDS, _FORWARD_SECONDS, clock, log)
+from ._phrases import _TIMED_OUT
 from ._frames import heartbeat_body, update_body
 from ._dial import _look_up_ahead, _targets
 from ._pool import _Connections, _close_all
@@ -86,7 +87,7 @@ def is_stopped(process: int) -> bool:
 
 def timeout_body(job: bytes, fence: int, seconds: float) -> Map:
     """The report of an attempt that has timed out."""
-    return update_body(job, fence, b"", f"timed out after {seconds:g} s")
+    return update_body(job, fence, b"", f"{_TIMED_OUT}{seconds:g} s")
 
 
 def is_open(result: Map) -> bool:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from .._cluster._checkpoints import Kind, Write, check_name
 from .._core import RETRY_AFTERS_MAX, Final, Map
+from .._core._phrases import _STEP_FAILED
 from .._errors import AttemptEnded
 from ._scope import Run, Scope
 from ._step_values import ValueCodec, hint_of_initial, hint_of_result
@@ -263,7 +264,7 @@ class _NamingErrors:
 def failed_step_line(error: BaseException) -> str:
     """Returns the log line that names the step of an exception. The web UI looks for it."""
     step = vars(error).get(_FAILED_STEP)
-    return f"raftq: step {json.dumps(step, ensure_ascii=False)} failed\n" if step else ""
+    return _STEP_FAILED.with_value(json.dumps(step, ensure_ascii=False)) + "\n" if step else ""
 
 
 class Cursor(Generic[T]):

@@ -27,7 +27,14 @@ from .._core import (
     error_text,
     log,
 )
-from .._errors import AttemptEnded, is_consequence
+from .._core._phrases import (
+    _AWAITS_VERSION,
+    _NOT_UNDERSTOOD,
+    _RETRY_AFTER,
+    _is_consequence,
+    _without_awaited_version,
+)
+from .._errors import AttemptEnded
 from .._job._context import Context, activated, active
 from .._job._event_loop import EventLoop
 from .._job._steps import failed_step_line
@@ -43,7 +50,6 @@ from ._logs import sink
 # The mean delay before a job that this worker's code cannot run is offered again.
 UNKNOWN_TASK_DELAY_MS = 5000
 
-_WAITING = ": waiting for another version"
 
 _GROUP = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
 
@@ -89,7 +95,7 @@ def find_task(app: Registry, context: Context) -> BaseTask[..., Any] | Outcome:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
     advice = app._unknown_task_advice
     return app._find(context) or declined(
-        f"this worker does not know the task {context.task!r}{advice}{_WAITING}"
+        f"{_NOT_UNDERSTOOD}know the task {context.task!r}{advice}: {_AWAITS_VERSION}"
     )
 
 
@@ -104,7 +110,7 @@ def read_inputs(context: Context, read: Callable[[], list[Map]]) -> list[object]
             ]
             if not errors:
                 return Outcome(b"null", is_skipped=True)
-            context.failure = min(errors, key=is_consequence)
+            context.failure = min(errors, key=_is_consequence)
         kind = context.meta.get("task_input")
         return [] if kind is None else previous_results(kind, read())
     except (Final, RetryAfter) as error:
@@ -246,7 +252,7 @@ def _arguments(
             arguments.update(signature.decode_input(value))
     except Mismatch as error:
         if was_checked or isinstance(error, UnknownField):
-            raise _Outdated(f"{_redact(str(error))}{_WAITING}") from None
+            raise _Outdated(f"{_redact(str(error))}: {_AWAITS_VERSION}") from None
         raise Final(f"invalid argument of {task.name}: {error}") from error.__cause__
     return signature.to_call(arguments, int(meta.get(POSITIONAL, 0)))
 
@@ -282,7 +288,7 @@ def failure(
     if not errors:
         error = max(leaves, key=lambda each: each.seconds)
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
-        text = f"retry after {error.seconds:g} s" + (_excerpt(f": {reason}") if reason else "")
+        text = f"{_RETRY_AFTER}{error.seconds:g} s" + (_excerpt(f": {reason}") if reason else "")
         counts = any(getattr(each, "counts", False) for each in leaves)
         if counts and not has_retry:
             text += "; the job has no retry left"
@@ -369,7 +375,7 @@ def _log_failure(
 ) -> None:
     level = logging.ERROR if is_last else logging.WARNING
     if _is_postponed(context, outcome):
-        is_requested = str(outcome.error).startswith("retry after")
+        is_requested = _RETRY_AFTER.is_in(str(outcome.error))
         level, error = logging.INFO if is_requested else level, None
     elif context._is_stopping() and context._is_cancelled() and not outcome.traceback:
         error = None
@@ -392,7 +398,7 @@ def limit_delay(context: Context, outcome: Outcome, at_most_once: bool) -> Outco
     """Returns the outcome, with the reason if it asks for a delay that the job cannot have."""
     if outcome.error is None or outcome.retry_after_ms is None or context._can_postpone:
         return outcome
-    error = outcome.error.removesuffix(_WAITING)
+    error = _without_awaited_version(outcome.error)
     if at_most_once:
         error += "; not retried, because the job has at_most_once"
         return Outcome(error=error, final=True, is_captured=outcome.is_captured)

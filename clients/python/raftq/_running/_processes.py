@@ -19,6 +19,7 @@ from multiprocessing.connection import Connection, wait
 from typing import Any
 
 from .._core import Job, Map, _StopSignals, log
+from .._core._phrases import _NO_TASK_PROCESS
 from .._job._context import Context
 from .._job._event_loop import CANCEL_CHECK_S, EventLoop
 from .._tasks._registry import Registry, apps
@@ -138,7 +139,7 @@ class ProcessPool:
     def _postponed(self) -> Outcome:
         """Returns the outcome of a job that has no process. The delay outlasts the pause."""
         cause, delay_ms = self._start_failure, round(2000 * self._pause_s)
-        outcome = declined(f"cannot start a process for the task: {cause.error}", delay_ms)
+        outcome = declined(f"{_NO_TASK_PROCESS}: {cause.error}", delay_ms)
         return outcome._replace(traceback=cause.traceback, is_unstarted=True)
 
     def _take(self, grant: Grant) -> _Child | None:

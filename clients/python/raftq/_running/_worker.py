@@ -22,6 +22,7 @@ from .._core import (
     Worker,
     log,
 )
+from .._core._phrases import _OTHER_APPLICATION
 from .._job._context import Context
 from .._job._event_loop import CANCEL_CHECK_S, EventLoop
 from .._job._query_thread import close_connections
@@ -212,7 +213,7 @@ class TaskWorker:
         if ORIGIN in job.meta and not job.meta[ORIGIN].startswith(self._own_origin):
             label, implementation = owner_of(job.meta)
             if self._neighbours.should_leave(context.task, label, implementation):
-                error = f"the job belongs to another application ({label}): give each its own queue"
+                error = f"{_OTHER_APPLICATION} ({label}): give each its own queue"
                 return declined(error, NEIGHBOUR_DELAY_MS), None
         task = find_task(self._app, context)
         if isinstance(task, Outcome):

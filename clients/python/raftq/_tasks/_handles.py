@@ -21,7 +21,8 @@ from .._cluster._workflow_info import (
     retry_workflow,
 )
 from .._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
-from .._errors import JobCancelled, JobFailed, ResultTimeout, failed_prerequisite, is_consequence
+from .._core._phrases import _failed_prerequisite, _is_consequence
+from .._errors import JobCancelled, JobFailed, ResultTimeout
 from .._meta import visible
 from .._options import Duration, delay_ms
 from .._values._signature import arguments_of
@@ -112,11 +113,11 @@ def _first_failure(app: App, jobs: list[Map]) -> JobFailed | None:
     deadline = backend.now() + CAUSE_SEARCH_S
     with contextlib.suppress(RaftqError):  # The step may be purged, or in another token's queue.
         hops = 0
-        while first.error and is_consequence(first.error):
+        while first.error and _is_consequence(first.error):
             hops += 1
             with request_limit(deadline - backend.now()):
                 step = _failed_first(backend, first.id) if hops == CAUSE_HOPS_MAX else None
-                step = step or failed_prerequisite(first.error)
+                step = step or _failed_prerequisite(first.error)
                 step = step or backend.failed_member(bytes.fromhex(first.id))
                 if step is None or (job := backend.get(step))["status"] not in _UNSUCCESSFUL:
                     break
@@ -138,7 +139,7 @@ def _check_completed(app: App, jobs: list[Map] | None) -> None:
 
 async def _acheck_completed(app: App, jobs: list[Map] | None) -> None:
     """Like `_check_completed`, which blocks only if a job failed because of an earlier step."""
-    if jobs and any(is_consequence(job.get("error") or "") for job in jobs):
+    if jobs and any(_is_consequence(job.get("error") or "") for job in jobs):
         await asyncio.to_thread(_check_completed, app, jobs)
     else:
         _check_completed(app, jobs)

@@ -8,14 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from .._core import Map
-
-# The errors of attempts that a worker returned without calling the task.
-_DECLINED = re.compile(
-    r"this worker does not know the task |the job belongs to another application "
-    r"|cannot start a process for the task: |.*: waiting for another version$"
-)
-_INTERRUPTED = "its worker was stopped"
-_POSTPONED = re.compile(r"retry after [\d.e+-]+ s")
+from .._core._phrases import _GIVEN_BACK, _WORKER_STOPPED, _is_own_decline, _is_postponement
 
 # The start of a traceback, unless it belongs to a member of an exception group.
 _HEADER = re.compile(
@@ -48,7 +41,7 @@ def attempts_of(job: Map) -> list[Attempt]:
     # A requeued job keeps the fence and the start of its last assignment.
     is_stale = any(each.get("fence", 0) == job.get("fence") for each in past)
     started_ms = job.get("started_ms")
-    has_run = started_ms is not None and not is_stale and not _DECLINED.match(error or "")
+    has_run = started_ms is not None and not is_stale and not _is_own_decline(error or "")
     last = Attempt(has_run, job.get("worker") or "", started_ms if has_run else None, error, log)
     return [*attempts, last]
 
@@ -59,14 +52,14 @@ def earlier_attempts(past: Sequence[Map], count: int) -> list[Attempt]:
     attempts, ended = [], []
     for each in past:
         error, started_ms = each["error"], each.get("started_ms")
-        if error.startswith("given back"):  # The attempt continues later.
-            if error.endswith(_INTERRUPTED):
+        if _GIVEN_BACK.is_in(error):  # The attempt continues later.
+            if _WORKER_STOPPED.is_in(error):
                 attempts.append(Attempt(counts=False, started_ms=started_ms))
             continue
-        if each.get("fence") == 0 or _DECLINED.match(error):
+        if each.get("fence") == 0 or _is_own_decline(error):
             attempts.append(Attempt(counts=False))
         else:
-            failure = None if _POSTPONED.match(error) else error
+            failure = None if _is_postponement(error) else error
             attempts.append(Attempt(True, each.get("worker") or "", started_ms, failure))
         ended.append(attempts[-1])
     forgotten = Attempt(counts=not ended or ended[0].counts)
@@ -81,7 +74,7 @@ def describe_error(error: str, log: str) -> tuple[str, str]:
         path = f"builtins.{path}"
     if f"Final: {error}\n" in traceback:  # Its error is the message alone.
         path = "raftq.Final"
-    if _POSTPONED.match(error):  # The job could not have the delay.
+    if _is_postponement(error):  # The job could not have the delay.
         path = "raftq.RetryAfter"
     if not re.fullmatch(r"\w+(\.\w+)+", path):
         return "raftq.JobFailed", log or error
