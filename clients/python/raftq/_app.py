@@ -259,6 +259,7 @@ class App(Registry):
         the user and tags that the task has set. The event is a `TaskError` with the traceback as
         text if the message may show a credential, or if the task's process has not called `init`.
         """
+        self._warn_if_testing("app.work()")
         self._load()
         seconds = milliseconds("grace", grace) / 1000
         TaskWorker(
@@ -281,7 +282,10 @@ class App(Registry):
 
         As in a worker, a task starts with empty context variables. A process task runs in this
         process, with a copy of the variables from the start of the `with` block.
+
+        `client` and `work()` still use the real cluster, and log a warning.
         """
+        self._has_warned_test = False
         previous, self._memory = self._memory, MemoryQueue(self, _checked_resources(resources))
         memory = self._memory
         try:

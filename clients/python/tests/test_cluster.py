@@ -6,6 +6,7 @@ import os
 import runpy
 import sys
 import unittest
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import mock
@@ -275,6 +276,24 @@ class Applying(unittest.TestCase):
         with mock.patch.object(raftq.log, "warning") as warning:
             warn_of_unapplied(app)
         warning.assert_not_called()
+
+    def test_real_requests_inside_a_test_are_logged(self):
+        app = raftq.App()
+        earlier = app.client
+        self.addCleanup(earlier.close)
+        with mock.patch.object(raftq.log, "warning") as warning, warnings.catch_warnings():
+            warnings.simplefilter("error", UserWarning)
+            for count, client in enumerate([lambda: earlier, lambda: app.client], 1):
+                with app.testing() as jobs:
+                    client()
+                    app.task(lambda: 1, name=f"one{count}").submit().result()
+                    self.assertEqual(warning.call_count, count - 1)
+                    job_id = client().submit(payload=b"x", queue="unserved")
+                    self.assertEqual(client().get(job_id)["queue"], "unserved")
+                    self.assertEqual((warning.call_count, len(jobs.submitted)), (count, 1))
+            earlier.cancel([job_id])
+        self.assertEqual(warning.call_count, 2)
+        self.assertIn("real cluster", warning.call_args.args[0])
 
     def test_the_command_line_explains_mistakes_and_has_the_old_commands(self):
         program = [sys.executable, "-m", "raftq"]

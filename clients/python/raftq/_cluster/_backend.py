@@ -59,9 +59,13 @@ def request_limit(seconds: float) -> Iterator[None]:
 class LimitedClient(Client):
     """A client that obeys `request_limit`, and whose errors explain an outage."""
 
+    _before_request: Callable[[], None] | None = None
+
     def call(
         self, kind: int, body: Map, timeout: float | None = None, one_try: float = TRY_SECONDS
     ) -> Map:
+        if self._before_request:
+            self._before_request()
         if (limit := _request_limit_s.get()) is not None:
             timeout = min(limit, self.timeout if timeout is None else timeout)
         try:

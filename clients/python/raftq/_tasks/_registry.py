@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import sys
 import weakref
@@ -11,7 +12,7 @@ from typing import Any, NamedTuple
 
 from .._cluster._addresses import find_addresses
 from .._cluster._backend import Backend, Cluster, LimitedClient
-from .._core import Client, Map
+from .._core import Client, Map, log
 from .._job._context import Context
 from .._job._query_thread import query_thread
 from .._meta import Identity
@@ -54,6 +55,7 @@ class Registry:
         self._entry_modules: list[str] = []
         self._cluster: Cluster | None = None
         self._memory: Backend | None = None  # the queue of a test
+        self._has_warned_test = False
         apps.add(self)
 
     @property
@@ -63,7 +65,10 @@ class Registry:
 
     @property
     def client(self) -> Client:
-        """The client that the application uses, for requests that `App` does not offer."""
+        """The client that the application uses, for requests that `App` does not offer.
+
+        It always contacts the real cluster. Inside `testing()`, its first request logs a warning.
+        """
         return self._connected().client
 
     def _load(self) -> None:
@@ -98,8 +103,16 @@ class Registry:
         cluster = self._cluster
         if cluster is None or cluster.pid != os.getpid():
             client = LimitedClient(self._addresses(), self._timeout, token=self._token)
+            # A cycle would delay the closing of the client's connections.
+            client._before_request = functools.partial(_before_request, weakref.ref(self))
             cluster = self._cluster = Cluster(client)
         return cluster
+
+    def _warn_if_testing(self, caller: str) -> None:
+        """Logs once for each test. `warnings.warn` would fail suites that make warnings errors."""
+        if self._memory and not self._has_warned_test:
+            self._has_warned_test = True
+            log.warning("%s uses the real cluster, even inside app.testing()", caller)
 
     def _modules(self) -> list[str]:
         """Returns the modules that a task process must import to have the tasks and hooks."""
@@ -107,3 +120,8 @@ class Registry:
         hooks = [*self._run_hooks.modules, *self._process_hooks.modules]
         names = [*self._entry_modules, self._module, *hooks, *tasks]
         return [name for name in dict.fromkeys(names) if name != "__main__"]
+
+
+def _before_request(reference: weakref.ref[Registry]) -> None:
+    if app := reference():
+        app._warn_if_testing("app.client")
