@@ -2,6 +2,10 @@
 
 import importlib
 import sys
+from types import FunctionType
+from typing import Any
+
+from . import _core
 
 _MOVED = {
     "_values": "codec hints mismatch pydantic signature unset",
@@ -14,14 +18,26 @@ _MOVED = {
 
 
 def install() -> None:
-    """Classes also keep their `__module__`, because pickles and the errors of jobs contain it, and
-    an older release may read them."""
+    """Classes and exported functions also keep their `__module__`, because pickles and the errors
+    of jobs contain it, and an older release may read them."""
     package = __name__.rpartition(".")[0]
+    exported = vars(sys.modules[package])
     for folder, names in _MOVED.items():
         for name in names.split():
             module = importlib.import_module(f"{package}.{folder}._{name}")
             released = f"{package}._{name}"
-            sys.modules[released] = vars(sys.modules[package])[f"_{name}"] = module
-            for value in vars(module).values():
-                if isinstance(value, type) and value.__module__ == module.__name__:
-                    value.__module__ = released
+            sys.modules[released] = exported[f"_{name}"] = module
+            for key, value in vars(module).items():
+                is_exported = isinstance(value, FunctionType) and exported.get(key) is value
+                if (is_exported or isinstance(value, type)) and value.__module__ == module.__name__:
+                    _set_module(value, released)
+    vars(_core._frames)["connect"] = _core.connect
+    _core.connect.__module__ = _core.__name__  # Every release has it there.
+
+
+def _set_module(value: Any, name: str) -> None:
+    # The assignment makes Python 3.13 delete the line number, which `inspect.getsource` needs.
+    line = vars(value).get("__firstlineno__")
+    value.__module__ = name
+    if line is not None:
+        value.__firstlineno__ = line

@@ -3,6 +3,7 @@
 import ast
 import graphlib
 import importlib.util
+import inspect
 import os
 import pickle
 import subprocess
@@ -45,6 +46,15 @@ values = info, raftq.App().job(info.id), raftq.JobFailed(info.id, "declined")
 sys.stdout.buffer.write(pickle.dumps((paths, *values)))
 """
 
+# Loads today's references to the functions that a release exports, and pickles its own.
+EXCHANGE_FUNCTIONS = """
+import inspect, pickle, raftq, sys
+today = pickle.load(sys.stdin.buffer)
+own = {name: it for name, it in vars(raftq).items() if inspect.isfunction(it) and name in today}
+assert {name: pickle.loads(today[name]) for name in own} == own
+sys.stdout.buffer.write(pickle.dumps(own))
+"""
+
 
 def import_graph():
     files = {
@@ -71,7 +81,13 @@ class Layout(unittest.TestCase):
     def test_imports_have_no_cycle(self):
         graphlib.TopologicalSorter(import_graph()).prepare()
 
+    def test_moved_classes_have_their_source(self):
+        for kind in raftq.JobHandle, raftq.Task, raftq.Context, raftq.Cursor:
+            self.assertIn(f"class {kind.__name__}", inspect.getsource(kind))
+
     def test_pickles_of_the_releases_load(self):
+        names = "connect", "current", "gather", "register_type"
+        functions = pickle.dumps({name: pickle.dumps(getattr(raftq, name)) for name in names})
         archives = list((TESTS.parents[2] / "tests/released").glob("*/packages.tar.gz"))
         self.assertTrue(archives)
         for path in archives:
@@ -80,6 +96,10 @@ class Layout(unittest.TestCase):
                     archive.extraction_filter = getattr(tarfile, "data_filter", None)
                     archive.extractall(folder)
                 env = {**os.environ, "PYTHONPATH": f"{folder}/python"}
+                command = [sys.executable, "-c", EXCHANGE_FUNCTIONS]
+                data = subprocess.check_output(command, input=functions, env=env, cwd=folder)
+                for name, function in pickle.loads(data).items():
+                    self.assertIs(function, getattr(raftq, name))
                 data = subprocess.check_output([sys.executable, "-c", DUMP], env=env, cwd=folder)
                 paths, info, handle, failed = pickle.loads(data)
                 self.assertEqual((handle.id, failed.job_id), (info.id, info.id))
