@@ -211,7 +211,8 @@ groups:
           description: raftq why ID says what for.
 
       # At least three jobs of a task, and over 5% of them, have failed within 15 minutes or an hour.
-      # The last branch applies the rule to a whole queue, for failures spread over many tasks.
+      # The third branch applies the rule to a whole queue, for failures spread over many tasks.
+      # The last is for nodes that do not serve these counters: 0.4.0, and 0.5.0 without a token.
       - alert: RaftqJobsFail
         expr: >
           (sum by (job, queue, task) (increase(raftq_jobs_finished_total{status="failed"}[15m])) >= 3)
@@ -225,12 +226,18 @@ groups:
           (sum by (job, queue) (increase(raftq_jobs_finished_total{status="failed"}[1h])) >= 3)
           / sum by (job, queue) (increase(raftq_jobs_finished_total{status!="cancelled"}[1h]))
           > 0.05
+          or on (job)
+          min by (job) (
+            min_over_time((raftq_jobs{status="failed"} - raftq_jobs{status="failed"} offset 15m)[30m:1m])
+            unless on (job, instance) count_over_time(raftq_jobs_finished_total[1h])
+          ) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $value | humanizePercentage }} of the {{ with $labels.task }}{{ . }} {{ end }}jobs
-            in the queue {{ $labels.queue }} fail.
+            {{ if $labels.queue }}{{ $value | humanizePercentage }} of the
+            {{ with $labels.task }}{{ . }} {{ end }}jobs in the queue {{ $labels.queue }}
+            fail.{{ else }}Jobs of {{ $labels.job }} keep failing.{{ end }}
           description: See raftq dead list.
 
       - alert: RaftqCronFails
