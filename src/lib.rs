@@ -134,6 +134,7 @@ pub mod worker;
 
 mod collections;
 mod compat;
+mod phrases;
 mod tasks;
 
 #[doc(hidden)]

@@ -33,6 +33,7 @@ use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::reason::roughly;
 use crate::jobs::resources::{JobUsage, format_bytes};
+use crate::phrases;
 use crate::types::{Fence, Millis, WorkerId};
 use crate::worker::emptied_files;
 
@@ -394,6 +395,8 @@ fn waits_for_jobs(job: &JobView) -> bool {
 #[must_use]
 pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
     let mut lines = Vec::new();
+    // The number of lines when the last attempt's error was added.
+    let mut lines_at_error = None;
     let at = |ms: Number| moment(Millis(ms.0));
     for event in timeline(job) {
         match event {
@@ -423,6 +426,7 @@ pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
                         let length = roughly(ended.0.saturating_sub(started.0));
                         let what = format!("attempt {attempt} ends after {length}{ending}");
                         lines.push((at(ended), what));
+                        lines_at_error = Some(lines.len());
                     }
                 } else if let Some(ended) = ended_ms {
                     let what = format!("attempt {attempt} ends without having started{ending}");
@@ -445,7 +449,7 @@ pub fn in_words(job: &JobView, when: &str) -> Vec<(String, String)> {
             }
             Event::Ended { at_ms, status } => {
                 // Do not repeat the last attempt's error.
-                let was_said = lines.last().is_some_and(|(_, what)| what.contains("ends after"));
+                let was_said = lines_at_error == Some(lines.len());
                 let why = if was_said { String::new() } else { ending(None, job.error.as_deref()) };
                 lines.push((at(at_ms), format!("{status}{why}")));
             }
@@ -471,7 +475,7 @@ fn forgotten(job: &JobView) -> Option<(String, String)> {
 /// first semicolon.
 fn names_code(error: &str, code: Option<i32>) -> bool {
     let first = error.split(';').next().unwrap_or_default();
-    code.is_some_and(|code| first.ends_with(&format!("code {code}")))
+    code.is_some_and(|code| phrases::ends_with_code(first, code))
 }
 
 /// Formats how an attempt ended, with a leading colon. The exit code appears only once.

@@ -22,6 +22,7 @@ use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::count;
 use crate::jobs::resources::{Size, WorkerResources};
+use crate::phrases::NO_WORKER_ACCEPTS;
 use crate::types::{Level, QueueName};
 use crate::wire::message::WorkerView;
 use crate::wire::message::{Reply, Request};
@@ -153,7 +154,7 @@ impl Need {
             return None;
         };
         let why = why?;
-        Some(match why.contains("accepts the job") {
+        Some(match NO_WORKER_ACCEPTS.is_in(&why) {
             true => format!("{why}; the job waits for another worker. See raftq workers"),
             false => {
                 format!("{why}; the job waits until one does. See raftq workers, and --resource")

@@ -3,18 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::phrases::{LEADER_UNREACHABLE, TLS_FAILURE};
 use crate::types::JobId;
 use crate::wire::message::{Code, LeaderHint, Refusal};
 
 /// Maximum number of job ids in an error message. [`Story::ids`] has all of them.
 const IDS_SHOWN_MAX: usize = 3;
-
-/// Marks a TLS failure in [`Story::last`].
-pub(crate) const TLS_FAILURE: &str = "TLS failure";
-
-/// Appears after `node N` in [`Story::last`] when followers report a leader that the client cannot
-/// reach.
-pub(crate) const LEADER_UNREACHABLE: &str = "leads and cannot be reached from here";
 
 /// Why a request failed.
 ///
@@ -74,12 +68,12 @@ impl Story {
     /// Formats the error for a request that had no effect. If the cause is known, a specific
     /// message replaces `summary` and `advice`.
     fn explain(&self, summary: &str, advice: &str) -> String {
-        let (summary, advice) = if self.last.contains(TLS_FAILURE) {
+        let (summary, advice) = if TLS_FAILURE.is_in(&self.last) {
             (
-                TLS_FAILURE,
+                TLS_FAILURE.text(),
                 "Check RAFTQ_CA and RAFTQ_CERT here, and run raftq config check on the node",
             )
-        } else if self.last.contains(LEADER_UNREACHABLE) {
+        } else if LEADER_UNREACHABLE.is_in(&self.last) {
             (
                 "the leader is unreachable",
                 "Make its address reachable, or upgrade the nodes so that followers forward requests",

@@ -6,6 +6,7 @@ use crate::format::display::quote;
 use crate::format::schedule;
 use crate::jobs::command_setup::{Setup, variable_fault};
 use crate::jobs::cron_spec::Spec;
+use crate::phrases::NO_MAIL;
 use crate::queue::cron_slots::Zones;
 use crate::types::CronName;
 
@@ -192,10 +193,7 @@ impl Reader<'_> {
     fn variable(&mut self, name: &str, value: &str) -> Result<Item, String> {
         variable_fault(name, value).map_or(Ok(()), Err)?;
         let note = match name {
-            "MAILTO" if !value.is_empty() => Some(
-                "no mail is sent: output is stored with each job. For mail about failures, add \
-                 --on-failure 'mail -s \"$RAFTQ_CRON failed\" \"$MAILTO\"'",
-            ),
+            "MAILTO" if !value.is_empty() => Some(NO_MAIL.text()),
             "TZ" => Some("TZ affects only the commands: use CRON_TZ or --tz for the schedules"),
             _ if DAEMON_VARIABLES.contains(&name) => {
                 Some("this variable is passed to commands, but raftq ignores it")

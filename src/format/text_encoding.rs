@@ -1,5 +1,7 @@
 //! Converts files from editors, spreadsheets and shells to UTF-8 with LF line endings.
 
+use crate::phrases::{LOOKS_LIKE_UTF16, NOT_UTF8, ZERO_BYTE};
+
 /// The byte order mark.
 const MARK: char = '\u{feff}';
 
@@ -15,15 +17,15 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         [1..=255, 0, 1..=255, 0, ..] => {
-            return Err(format!("it looks like UTF-16: {}", convert("UTF-16LE")));
+            return Err(format!("it {LOOKS_LIKE_UTF16}: {}", convert("UTF-16LE")));
         }
         [0, 1..=255, 0, 1..=255, ..] => {
-            return Err(format!("it looks like UTF-16: {}", convert("UTF-16BE")));
+            return Err(format!("it {LOOKS_LIKE_UTF16}: {}", convert("UTF-16BE")));
         }
         _ => utf8(bytes)?.to_owned(),
     };
     if let Some((before, _)) = text.split_once('\0') {
-        return Err(format!("it is not text: line {} has a zero byte", line_after(before)));
+        return Err(format!("it is not text: line {} has a {ZERO_BYTE}", line_after(before)));
     }
     Ok(with_lf(&text).split_inclusive('\n').map(|line| line.trim_start_matches(MARK)).collect())
 }
@@ -33,7 +35,7 @@ fn utf8(bytes: &[u8]) -> Result<&str, String> {
         None => Ok(""),
         Some(chunk) if chunk.invalid().is_empty() => Ok(chunk.valid()),
         Some(chunk) => Err(format!(
-            "line {} is not UTF-8: {} (if that is its encoding)",
+            "line {} is {NOT_UTF8}: {} (if that is its encoding)",
             line_after(chunk.valid()),
             convert("WINDOWS-1252")
         )),

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use crate::format::input_limits::JOBS_MAX;
 use crate::jobs::job::BODY_BYTES_MAX;
 use crate::net::http::HEAD_BYTES_MAX;
+use crate::phrases::UNKNOWN_PARAMETER;
 use crate::wire::message::Refusal;
 
 /// Maximum length of an invalid value that is echoed in an error.
@@ -135,7 +136,7 @@ impl Query {
             [] => "this path has none".into(),
             names => format!("known: `{}`", names.join("`, `")),
         };
-        Err(Refusal::invalid(format!("unknown parameter `{shown}` ({known})")))
+        Err(Refusal::invalid(format!("{} ({known})", UNKNOWN_PARAMETER.with([&shown]))))
     }
 }
 

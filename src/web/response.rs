@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::format::input_limits::abridged;
 use crate::format::number::Number;
 use crate::net::http::messages::{Response, whole};
+use crate::phrases::SLOW_BODY;
 use crate::types::Index;
 use crate::wire::message::{Code, Refusal};
 
@@ -76,11 +77,9 @@ pub(super) struct RefusalShape<'a> {
     incarnation: Option<Number>,
 }
 
-const SLOW_BODY: &str = "the body did not arrive in time, so nothing was done: retry";
-
 /// The error for a body that took too long. Its status is 408.
 pub(super) fn slow_body() -> Refusal {
-    Refusal::new(Code::DeadlineExceeded, SLOW_BODY)
+    Refusal::new(Code::DeadlineExceeded, SLOW_BODY.text())
 }
 
 #[must_use]
@@ -90,7 +89,7 @@ pub fn status(refusal: &Refusal) -> StatusCode {
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::FailedPrecondition | Code::StaleFence => StatusCode::CONFLICT,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::DeadlineExceeded if refusal.message == SLOW_BODY => StatusCode::REQUEST_TIMEOUT,
+        Code::DeadlineExceeded if SLOW_BODY.is_in(&refusal.message) => StatusCode::REQUEST_TIMEOUT,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable | Code::NotLeader if refusal.unknown => StatusCode::GATEWAY_TIMEOUT,
         Code::Unavailable | Code::NotLeader => StatusCode::SERVICE_UNAVAILABLE,

@@ -4,19 +4,18 @@
 //! recognize it there.
 
 use crate::jobs::output_layout::Stream;
+use crate::phrases::FILE_EMPTIED;
 
 /// The key of `Start::variables` that marks an attempt with saved steps or cursors. The command
 /// does not get it.
 pub(super) const RESUMES: &str = "RAFTQ_RESUMES";
-
-const PREFIX: &str = "raftq: this attempt resumes from a cursor or a step, but has emptied its --";
 
 /// Returns the line for a file that had content.
 pub(super) fn notice(stream: Stream, path: &str) -> String {
     let (name, path) = (stream.as_str(), path.escape_debug());
     let append = if stream == Stream::Stdout { ">>" } else { "2>>" };
     format!(
-        "{PREFIX}{name} file {path}. To keep what earlier attempts wrote, append in a shell \
+        "{FILE_EMPTIED}{name} file {path}. To keep what earlier attempts wrote, append in a shell \
          instead: sh -c 'CMD {append}FILE'\n"
     )
 }
@@ -25,11 +24,11 @@ pub(super) fn notice(stream: Stream, path: &str) -> String {
 pub(crate) fn notices_in(log: &[u8]) -> impl Iterator<Item = &str> {
     let lines = log.split(|byte| *byte == b'\n');
     lines
-        .take_while(|it| it.starts_with(PREFIX.as_bytes()))
+        .take_while(|it| FILE_EMPTIED.after_bytes(it).is_some())
         .filter_map(|it| str::from_utf8(it).ok())
 }
 
 /// Returns whether a log starts with the notice for stdout.
 pub(crate) fn is_stdout_emptied(log: &[u8]) -> bool {
-    log.strip_prefix(PREFIX.as_bytes()).is_some_and(|rest| rest.starts_with(b"stdout "))
+    FILE_EMPTIED.after_bytes(log).is_some_and(|rest| rest.starts_with(b"stdout "))
 }

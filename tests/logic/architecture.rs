@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules, the lowest layer first. A module imports only from lower layers.
 const LAYERS: [&[&str]; 10] = [
-    &["types", "collections", "seeded_bugs"],
+    &["types", "collections", "phrases", "seeded_bugs"],
     &["clock", "tasks", "raft", "msgpack"],
     &["jobs"],
     &["queue", "wire"],
@@ -29,8 +29,8 @@ const SAME_LAYER: [(&str, &str); 6] = [
 ];
 
 /// The modules that the simulator runs unchanged.
-const DETERMINISTIC: [&str; 8] =
-    ["types", "collections", "msgpack", "raft", "jobs", "queue", "wire", "replica"];
+const DETERMINISTIC: [&str; 9] =
+    ["types", "collections", "phrases", "msgpack", "raft", "jobs", "queue", "wire", "replica"];
 
 /// The conversions that those modules call.
 const DETERMINISTIC_COMPAT: [&str; 3] =

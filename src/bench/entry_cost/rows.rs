@@ -13,6 +13,7 @@ use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::Options;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::QueueChange;
+use crate::phrases::TOO_MANY_BATCHES;
 use crate::types::{CronName, Incarnation, JobId, Level, QueueName, UniqueKey};
 use crate::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
 
@@ -172,7 +173,7 @@ fn members_of_many(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Cost {
         loop {
             let new = (0..BATCHES).map(|at| member(first + at, CALLBACK + at % batches, [3]));
             let reply = node.ask(Request::SubmitAtomic(new.collect()));
-            if !matches!(&reply, Reply::Refused(no) if no.message.contains("fewer batches")) {
+            if !matches!(&reply, Reply::Refused(no) if TOO_MANY_BATCHES.is_in(&no.message)) {
                 return assert_all_accepted(&reply);
             }
             batches /= 2;

@@ -14,12 +14,12 @@ use crate::cli::support::output::Out;
 use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::client::connection::tls_failure;
 use crate::client::credentials::wants_local_auth;
-use crate::client::error::TLS_FAILURE;
 use crate::client::http::download;
 use crate::clock;
 use crate::collections;
 use crate::format::display::{counted_jobs, plain};
 use crate::format::number::Number;
+use crate::phrases::TLS_FAILURE;
 use crate::storage::backup::file::BackupFile;
 use crate::storage::backup::{self, BackupError, Verified};
 use crate::storage::threads::in_background;
@@ -139,7 +139,7 @@ impl Fetch {
             failure.hints.extend(rejections);
             if clock::monotonic().saturating_sub(began) + PAUSE >= self.patience {
                 let hint = "If a node is running without a leader, --stale saves its local state";
-                let is_tls = failure.hints.iter().any(|why| why.contains(TLS_FAILURE));
+                let is_tls = failure.hints.iter().any(|why| TLS_FAILURE.is_in(why));
                 return Err(if self.is_stale || is_tls { failure } else { failure.hint(hint) });
             }
             std::thread::sleep(PAUSE);

@@ -27,6 +27,7 @@ use crate::format::display::plain;
 use crate::format::json::ClusterShape;
 use crate::format::number::Number;
 use crate::format::values;
+use crate::phrases::NOT_READY;
 use crate::transport::dns::Names;
 use crate::transport::tls::Connector;
 use crate::types::{Level, NodeId, Term};
@@ -554,7 +555,7 @@ fn ask_ready(
 fn parse_readiness(status: u16, body: &str) -> Result<(), String> {
     match body.lines().next().filter(|first| !first.is_empty()) {
         _ if status == 200 => Ok(()),
-        Some(first) => Err(first.strip_prefix("not ready: ").unwrap_or(first).to_owned()),
+        Some(first) => Err(NOT_READY.after(first).unwrap_or(first).to_owned()),
         None => Err(format!("it responded with status {status}")),
     }
 }

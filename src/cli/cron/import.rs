@@ -33,6 +33,7 @@ use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::{Tags, on_failure_fault};
+use crate::phrases::NO_MAIL;
 use crate::queue::cron_slots::{Zones, following};
 use crate::types::{CronName, JobId, Millis, QueueName, Tag};
 
@@ -283,7 +284,7 @@ fn parse(
     let lines = lines.map(|(Line { number, read, mut notes }, comment)| {
         if on_failure.is_some() && matches!(&read, Ok(Item::Variable(name)) if name == "MAILTO") {
             // Do not recommend a flag that is already given.
-            notes.retain(|note| !note.contains("on-failure"));
+            notes.retain(|note| !NO_MAIL.is_in(note));
         }
         let parsed = read.and_then(|item| match item {
             Item::Variable(name) => Ok(Parsed::Variable(name)),

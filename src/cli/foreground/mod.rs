@@ -25,9 +25,12 @@ use crate::format::new_job;
 use crate::jobs::command_setup::{KILL_AFTER_MS_DEFAULT, Setup};
 use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Status};
 use crate::jobs::options::Options;
+use crate::phrases::{
+    BAD_DIRECTORY, BAD_OUTPUT_FILE, CANNOT_START, KILLED_BY, MEMORY_KILL, NEEDS_LEVEL,
+    NO_SUCH_FILE, OUT_OF_MEMORY, TIMED_OUT,
+};
 use crate::types::{JobId, QueueName};
 use crate::wire::message::Submitted;
-use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT};
 
 // The exit codes of `timeout`, `env` and the shell, which commands rarely use themselves.
 const EXIT_TIMED_OUT: u8 = 124;
@@ -165,9 +168,8 @@ fn submit_leased(job: NewJob, kill_after_ms: u64, session: &Session) -> Result<S
     let setup = Setup { lease_min_ms, ..setup.clone() }.shared();
     let options = Options::shared(Options { setup, ..options.clone() });
     // A cluster below level 10 rejects the bound.
-    let is_too_new = |failure: &Failure| {
-        failure.exit == Exit::Failure && failure.message.contains("needs level")
-    };
+    let is_too_new =
+        |failure: &Failure| failure.exit == Exit::Failure && NEEDS_LEVEL.is_in(&failure.message);
     match session.submit(NewJob { options, ..job.clone() }) {
         Err(failure) if is_too_new(&failure) => session.submit(job),
         submitted => submitted,
@@ -217,20 +219,20 @@ fn conclude(Streamed { job, stdout_fault, gap }: &Streamed, session: &Session) -
 /// Returns the exit code for a finished job, and whether a shell would say no more than that code.
 fn exit_of(job: &JobView) -> (u8, bool) {
     let error = job.error.as_deref().unwrap_or_default();
-    let signal = error
-        .strip_prefix(KILLED_BY)
+    let signal = KILLED_BY
+        .after(error)
         .and_then(|rest| rest.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok());
-    let lacks_memory = error.contains("out of memory");
-    let is_about_path = error.contains("' in the directory ") || error.contains("': cannot write ");
+    let lacks_memory = OUT_OF_MEMORY.is_in(error);
+    let is_about_path = BAD_DIRECTORY.is_in(error) || BAD_OUTPUT_FILE.is_in(error);
     match (job.status, job.exit_code.and_then(|code| u8::try_from(code).ok()), signal) {
         (Status::Completed, code, _) => (code.unwrap_or_default(), true),
         (Status::Cancelled, ..) => (EXIT_OWN_FAILURE, false),
-        _ if error.starts_with(TIMED_OUT) => (EXIT_TIMED_OUT, false),
+        _ if TIMED_OUT.is_in(error) => (EXIT_TIMED_OUT, false),
         (_, Some(code @ 1..), _) => (code, !lacks_memory),
         (_, _, Some(signal)) => (exit_of_signal(signal), !lacks_memory),
-        _ if error.starts_with("out of memory") => (exit_of_signal(SIGKILL), false),
-        _ if error.starts_with("cannot start") && !is_about_path => {
-            let is_missing = error.contains("(os error 2)");
+        _ if MEMORY_KILL.is_in(error) => (exit_of_signal(SIGKILL), false),
+        _ if CANNOT_START.trimmed().is_in(error) && !is_about_path => {
+            let is_missing = NO_SUCH_FILE.is_in(error);
             (if is_missing { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE }, false)
         }
         _ => (EXIT_OWN_FAILURE, false),

@@ -10,6 +10,7 @@ use crate::cli::submit::range;
 use crate::cli::support::exit::Failure;
 use crate::cli::support::text_stream::TextStream;
 use crate::jobs::dependencies::array::ELEMENTS_MAX;
+use crate::phrases::{LOOKS_LIKE_UTF16, NOT_UTF8, NOTHING_SUBMITTED, ZERO_BYTE};
 
 /// The placeholder for an element's line. That for its index has the name of the metadata entry.
 pub(super) const LINE: &str = "line";
@@ -87,9 +88,9 @@ fn read_lines(source: impl Read) -> Result<Vec<[String; 2]>, Failure> {
 
 /// Explains an encoding error for input that is a list of file names.
 fn with_file_name_hint(failure: Failure) -> Failure {
-    if failure.message.contains("zero byte") || failure.message.contains("looks like UTF-16") {
+    if ZERO_BYTE.is_in(&failure.message) || LOOKS_LIKE_UTF16.is_in(&failure.message) {
         failure.hint("Zero bytes cannot separate the lines: use `find` without -print0.")
-    } else if failure.message.contains("not UTF-8") {
+    } else if NOT_UTF8.is_in(&failure.message) {
         failure.hint("If the line names a file, rename the file instead of converting the line.")
     } else {
         failure
@@ -100,5 +101,5 @@ fn with_file_name_hint(failure: Failure) -> Failure {
 pub(super) fn rejected(place: &str, why: &str) -> Failure {
     let mut lines = why.lines();
     let first = lines.next().unwrap_or_default();
-    lines.fold(Failure::usage(format!("{place}: {first}; nothing was submitted")), Failure::hint)
+    lines.fold(Failure::usage(format!("{place}: {first}{NOTHING_SUBMITTED}")), Failure::hint)
 }

@@ -28,6 +28,7 @@ use crate::format::json::BatchShape;
 use crate::format::times;
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::Status;
+use crate::phrases::NOTHING_SUBMITTED;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::{BATCH_JOBS_MAX, Refusal, Submitted};
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
@@ -353,7 +354,7 @@ impl<'a> Sender<'a> {
 
     /// Builds the error for a file that changed while it was being read.
     fn changed(&self, failure: &Failure) -> Failure {
-        let why = failure.message.replace("; nothing was submitted", "");
+        let why = NOTHING_SUBMITTED.removed_from(&failure.message);
         Failure::new(
             worse(self.worst, Exit::Failure),
             format!("the batch changed while it was being read: {why}"),

@@ -15,6 +15,7 @@ use crate::cli::support::text_stream::TextStream;
 use crate::format::job_options::JobOptions;
 use crate::format::new_job;
 use crate::jobs::job::NewJob;
+use crate::phrases::NOTHING_SUBMITTED;
 use crate::types::QueueName;
 
 /// The input format of a batch.
@@ -127,10 +128,7 @@ impl<'a, R: Read> Items<'a, R> {
         let why = lines.next().unwrap_or_default();
         let exit = if self.text.is_broken() { Exit::Failure } else { Exit::Usage };
         let failure = |place: &str| {
-            Failure::new(
-                exit,
-                format!("line {line} of the batch{place}: {why}; nothing was submitted"),
-            )
+            Failure::new(exit, format!("line {line} of the batch{place}: {why}{NOTHING_SUBMITTED}"))
         };
         let failure = match &self.jobs {
             Jobs::Json(objects) => failure(&objects.place()).hint(

@@ -10,6 +10,7 @@ use crate::format::display::command_line;
 use crate::jobs::job::{Body, JobView, NewJob, Status};
 use crate::jobs::options::Options;
 use crate::jobs::terminal::is_control;
+use crate::phrases;
 use crate::types::JobId;
 
 /// Maximum characters shown of the other job's command or payload.
@@ -114,8 +115,7 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
 /// Describes the conflicting job after an atomic batch is rejected because of a unique key.
 #[must_use]
 pub fn of_refusal(mine: &NewJob, refusal: &str, session: &Session) -> Option<String> {
-    let (before, _) = refusal.split_once(" has its unique key")?;
-    let id: JobId = before.rsplit(' ').next()?.parse().ok()?;
+    let id: JobId = phrases::key_holder(refusal)?.parse().ok()?;
     let holder = session.get_within(id, LOOKUP_TIMEOUT)?;
     let difference = difference(mine, &holder)?;
     Some(format!("The key '{}' belongs to job {id}, {difference}{}.", key(mine), offer(&holder)))

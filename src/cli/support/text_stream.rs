@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
 use crate::format::text_encoding;
 use crate::jobs::job::BODY_BYTES_MAX;
+use crate::phrases::{NOT_UTF8, ZERO_BYTE};
 
 /// Maximum line length. The limit allows for the largest payload with every byte escaped
 /// (`\u0000`), plus the rest of the line.
@@ -168,10 +169,12 @@ pub(in crate::cli) fn bounded(bytes: usize) -> Result<(), String> {
 /// Checks that the bytes are valid text. The error explains how to convert the input.
 pub(in crate::cli) fn text(bytes: &[u8]) -> Result<&str, String> {
     if bytes.contains(&0) {
-        return Err("it is not text: it has a zero byte".into());
+        return Err(format!("it is not text: it has a {ZERO_BYTE}"));
     }
     str::from_utf8(bytes).map_err(|_where| {
-"it is not UTF-8: save it as UTF-8, or convert it with `iconv -f WINDOWS-1252 -t UTF-8` (if that \
- is its encoding)".into()
-})
+        format!(
+            "it is {NOT_UTF8}: save it as UTF-8, or convert it with `iconv -f WINDOWS-1252 -t \
+             UTF-8` (if that is its encoding)"
+        )
+    })
 }

@@ -17,6 +17,7 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::jobs::job::{EXIT_TRY_LATER, Verdict};
 use crate::jobs::reason::roughly;
+use crate::phrases::NOT_BEGUN;
 use crate::storage::identity::LOCK;
 use crate::storage::permissions::{restrict_worker_files, write_advice};
 use crate::types::{Fence, JobId};
@@ -107,7 +108,7 @@ impl Host for ExecHost {
         // so the job is not at fault.
         if let Some(Err(why)) = start.argv.first().map(|program| look_up(program)) {
             log::warn!("job {} will be retried later: {why}", start.job);
-            let failed = Verdict::failed(format!("not begun: {why}"));
+            let failed = Verdict::failed(format!("{NOT_BEGUN}{why}"));
             return Some(Verdict { exit_code: Some(EXIT_TRY_LATER), ..failed });
         }
         self.note_start(start);

@@ -39,6 +39,7 @@ use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::jobs::resources::Selection;
 use crate::node::memory::{shared_limit_bytes, warn_of_group_oom_kill};
+use crate::phrases::{NEEDS_LEVEL, SELECTION_FIELD};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
 use crate::worker::equipment::{self, Equipment, EquipmentArgs};
@@ -524,9 +525,8 @@ fn serve(options: &WorkerOptions, lifecycle: &mut Lifecycle, session: &Session) 
 
 /// Returns whether a registration was rejected for its selection. Released nodes cannot decode it.
 fn is_too_old(error: &Error, selection: &Selection) -> bool {
-    let texts = ["selected_commands", "needs level"];
-    let is_about_it = |message: &str| texts.iter().any(|text| message.contains(text));
-    !selection.is_empty() && is_about_it(&error.to_string())
+    let message = error.to_string();
+    !selection.is_empty() && (SELECTION_FIELD.is_in(&message) || NEEDS_LEVEL.is_in(&message))
 }
 
 /// Reports why the worker stopped.

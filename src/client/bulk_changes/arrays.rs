@@ -6,8 +6,9 @@ use crate::client::bulk_changes::Results;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
 use crate::jobs::bulk::Action;
-use crate::jobs::dependencies::array::{HAS_OPEN_ELEMENTS, NEEDS_ELEMENTS, element_id};
+use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::{JobView, Status};
+use crate::phrases::{HAS_OPEN_ELEMENTS, NEEDS_ELEMENTS};
 use crate::types::JobId;
 use crate::wire::message::{Code, Filter, Refusal};
 
@@ -84,7 +85,7 @@ impl Client {
         let mut results = self.change_jobs(Action::Cancel, ids).await?;
         let mut arrays = BTreeMap::new();
         for (id, result) in ids.iter().zip(&results) {
-            if result.as_ref().is_err_and(|it| it.message.starts_with(HAS_OPEN_ELEMENTS)) {
+            if result.as_ref().is_err_and(|it| HAS_OPEN_ELEMENTS.is_in(&it.message)) {
                 arrays.insert(*id, Ok(()));
             }
         }
@@ -133,7 +134,7 @@ impl Client {
         ids: &[JobId],
     ) -> Result<Results, Error> {
         if let Some(results) = self.change_unless_bulk(action, ids).await?
-            && !matches!(results.first(), Some(Err(it)) if it.message.starts_with(NEEDS_ELEMENTS))
+            && !matches!(results.first(), Some(Err(it)) if NEEDS_ELEMENTS.is_in(&it.message))
         {
             return Ok(results);
         }

@@ -11,11 +11,9 @@ use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::options::Options;
 use crate::jobs::reason::count;
+use crate::phrases::WRONG_STATUS;
 use crate::types::JobId;
 use crate::wire::message::{BATCH_JOBS_MAX, Code, Reply, Request};
-
-/// How a refusal starts if the job's status does not allow the change.
-const WRONG_STATUS: &str = "the job is ";
 
 /// What an update did to the elements of an array.
 #[derive(Clone, Copy, Debug)]
@@ -59,9 +57,7 @@ impl Client {
             match result {
                 Ok(()) => drop(is_changed.insert(id)),
                 // An element may have started since it was listed, which is like starting earlier.
-                Err(refusal)
-                    if !named.contains(id) && refusal.message.starts_with(WRONG_STATUS) =>
-                {
+                Err(refusal) if !named.contains(id) && WRONG_STATUS.is_in(&refusal.message) => {
                     has_started.insert(id);
                     *result = Ok(());
                 }
@@ -128,7 +124,7 @@ impl Client {
                     Ok(_) => {
                         result.clone_from(retries.next().ok_or_else(unexpected_reply)?);
                         // If another client has retried the job, its options are in use.
-                        result.as_ref().is_err_and(|it| !it.message.starts_with(WRONG_STATUS))
+                        result.as_ref().is_err_and(|it| !WRONG_STATUS.is_in(&it.message))
                     }
                     Err(error) => error.is_definite(),
                 };

@@ -19,6 +19,7 @@ use crate::collections;
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
+use crate::phrases::WRONG_STATUS;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 
@@ -174,7 +175,7 @@ impl Client {
 fn check_cancelled(status: Status) -> Result<(), Refusal> {
     match status == Status::Cancelled {
         true => Ok(()),
-        false => Err(Refusal::failed_precondition(format!("the job is {}", status.as_str()))),
+        false => Err(Refusal::failed_precondition(format!("{WRONG_STATUS}{}", status.as_str()))),
     }
 }
 

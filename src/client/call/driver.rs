@@ -17,9 +17,10 @@ use crate::client::connection::dial_errors::DialErrorKind;
 use crate::client::connection::in_flight::Lost;
 use crate::client::connection::pool::Pool;
 use crate::client::connection::{Asked, Connection, Route};
-use crate::client::error::{Error, LEADER_UNREACHABLE};
+use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::jobs::access::Right;
+use crate::phrases::LEADER_UNREACHABLE;
 use crate::wire::message::{Code, LeaderHint, Refusal, Reply, Request};
 
 /// How long a call keeps retrying when most nodes reject its token. A follower applies a new token

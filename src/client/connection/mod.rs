@@ -34,6 +34,7 @@ use crate::client::connection::in_flight::{Lost, Outcome, Shared};
 use crate::client::credentials::Credential;
 use crate::client::moment::Moment;
 use crate::jobs::access::Secret;
+use crate::phrases::NEEDS_LEVEL;
 use crate::tasks;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
@@ -249,7 +250,7 @@ impl Connection {
         let (known, needed) = (shared.welcome.level_max, request.level());
         if needed > known {
             let text = format!(
-                "the node at {} runs an older raftq: this request needs level {needed}, but the \
+                "the node at {} runs an older raftq: this request {NEEDS_LEVEL} {needed}, but the \
                  node supports up to level {known}; upgrade it, or choose another leader (raftq \
                  cluster transfer --to N)",
                 shared.addr

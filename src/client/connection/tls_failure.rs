@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::client::error::TLS_FAILURE;
+use crate::phrases::TLS_FAILURE;
 
 /// Describes a TLS error, or returns `None` for other errors. In TLS 1.3, a node rejects a client
 /// certificate after the handshake, so the client sees the error on its first read.

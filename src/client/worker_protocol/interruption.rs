@@ -6,6 +6,7 @@ use crate::client::clock;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::jobs::duration::format_ms;
 use crate::jobs::lease::LEASE_MS_MIN;
+use crate::phrases::{GUARD_FAILED, LEASE_EXPIRED, TIMED_OUT, WORKER_STOPPED};
 
 /// Why a worker stopped an attempt before it had a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,15 +45,15 @@ impl Interruption {
             Self::Cancelled => "it was cancelled".into(),
             Self::Withdrawn => "the cluster took it from its worker".into(),
             Self::TimedOut(timeout) => {
-                format!("timed out after {}", format_ms(clock::whole_ms(timeout)))
+                format!("{TIMED_OUT}{}", format_ms(clock::whole_ms(timeout)))
             }
             Self::LeaseExpired => format!(
-                "its lease of {} expired: no leader acknowledged a heartbeat",
-                format_ms(lease_ms.unwrap_or(LEASE_MS_MIN))
+                "{}: no leader acknowledged a heartbeat",
+                LEASE_EXPIRED.with([&format_ms(lease_ms.unwrap_or(LEASE_MS_MIN))])
             ),
-            Self::WorkerStopped => "its worker was stopped".into(),
+            Self::WorkerStopped => WORKER_STOPPED.to_string(),
             Self::WorkerReplaced => "another worker registered with its worker's name".into(),
-            Self::GuardFailed => "its worker's guard process exited or stopped responding".into(),
+            Self::GuardFailed => format!("{GUARD_FAILED}exited or stopped responding"),
         }
     }
 }

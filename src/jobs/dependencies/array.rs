@@ -10,11 +10,7 @@ pub(crate) const ELEMENTS_MAX: u32 = 100_000;
 #[cfg(feature = "server")]
 pub(crate) const INDEX: &str = "index";
 
-/// How the refusal to cancel an array without its elements starts.
-pub(crate) const HAS_OPEN_ELEMENTS: &str = "the array has unfinished elements";
-
-/// How the refusal to retry an array without its elements starts.
-pub(crate) const NEEDS_ELEMENTS: &str = "an array is retried through its elements";
+pub(crate) const HAS_OPEN_ELEMENTS: &str = crate::phrases::HAS_OPEN_ELEMENTS.text();
 
 /// Returns the id of the element at `position`, counted from 0. The ids of an array's elements
 /// share its time, and are consecutive. The multiplication separates arrays with similar ids.

@@ -9,13 +9,13 @@ use crate::types::{JobId, QueueName};
 /// Maximum number of jobs in a workflow. All their ids fit in one response.
 pub(crate) const WORKFLOW_JOBS_MAX: usize = 100_000;
 
-/// In the error of a job that no retry can repair, because of a prerequisite or a batch member.
-pub(crate) const PURGED_INPUT: &str = "was purged and is not known to have completed";
+pub(crate) const PURGED_INPUT: &str = crate::phrases::PURGED_INPUT.text();
 
 /// Returns the error of `job`, whose `input` was purged.
 #[cfg(feature = "server")]
 pub(crate) fn purged_input(input: &str, job: JobId) -> String {
-    format!("{input} {PURGED_INPUT}; to run this job anyway: raftq dead retry --ignore-after {job}")
+    let purged = crate::phrases::PURGED_INPUT;
+    format!("{input} {purged}; to run this job anyway: raftq dead retry --ignore-after {job}")
 }
 
 /// Maximum number of stages in a response.

@@ -2,9 +2,13 @@
 //!
 //! The cause is derived from the stored error, whose wording never changes. It therefore needs no
 //! replicated state, and covers the jobs of every release.
-//! `clients/python/raftq/_cluster/_causes.py` has the same rules.
+//! `clients/python/raftq/_core/_phrases.py` has the same rules.
 
 use crate::jobs::job::{JobView, Status};
+use crate::phrases::{
+    self, CANCEL_ERRORS, EXPIRY_ERRORS, INTERRUPTION_ERRORS, LOSS_ERRORS, MEMORY_ERRORS,
+    PREREQUISITE_ERRORS, SIGNAL_ERRORS, START_ERRORS, TIMEOUT_ERRORS,
+};
 
 /// Why an attempt failed, or why a job ended without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,45 +27,26 @@ pub(crate) enum Cause {
     Error,
 }
 
-/// These errors mean an interruption, unless the text that follows has a cause of its own.
-const INTERRUPTIONS: [&str; 2] = ["given back: ", "outcome unknown: "];
-
-/// The first row applies whose pattern matches the start of the error. `*` matches any text.
-const RULES: &[(&str, Cause)] = &[
-    ("out of memory: killed for exceeding", Cause::OutOfMemory),
-    ("killed by signal *, probably out of memory", Cause::OutOfMemory),
-    ("exited with code *, probably out of memory", Cause::OutOfMemory),
-    ("timed out after ", Cause::Timeout),
-    ("killed by signal ", Cause::Signal),
-    ("cannot start ", Cause::StartFailed),
-    ("cannot switch to the --run-as user", Cause::StartFailed),
-    ("not begun: ", Cause::StartFailed),
-    ("worker * was lost", Cause::WorkerLost),
-    ("worker * was restarted", Cause::WorkerLost),
-    ("worker * returned without this attempt", Cause::WorkerLost),
-    ("the worker lost contact with the leader", Cause::WorkerLost),
-    ("its lease of * expired", Cause::WorkerLost),
-    ("its worker's guard process ", Cause::WorkerLost),
-    ("given back", Cause::Interrupted),
-    ("interrupted * allowed", Cause::Interrupted),
-    ("not begun within its ttl", Cause::Expired),
-    ("prerequisite ", Cause::Prerequisite),
-    ("job *, which it is after, ", Cause::Prerequisite),
-    ("an input ran again ", Cause::Prerequisite),
-    ("* jobs of its batch failed or were cancelled", Cause::Prerequisite),
-    ("* failed of * elements", Cause::Prerequisite),
-    ("* cancelled of * elements", Cause::Prerequisite),
-    ("only * elements were submitted", Cause::Prerequisite),
-    ("cancelled while it ", Cause::Cancelled),
-    ("replaced by job ", Cause::Cancelled),
+/// The first row that includes the error applies.
+const RULES: [(phrases::Errors, Cause); 9] = [
+    (MEMORY_ERRORS, Cause::OutOfMemory),
+    (TIMEOUT_ERRORS, Cause::Timeout),
+    (SIGNAL_ERRORS, Cause::Signal),
+    (START_ERRORS, Cause::StartFailed),
+    (LOSS_ERRORS, Cause::WorkerLost),
+    (INTERRUPTION_ERRORS, Cause::Interrupted),
+    (EXPIRY_ERRORS, Cause::Expired),
+    (PREREQUISITE_ERRORS, Cause::Prerequisite),
+    (CANCEL_ERRORS, Cause::Cancelled),
 ];
 
 impl Cause {
     /// Classifies an attempt that did not complete.
     pub(crate) fn of(error: &str, exit_code: Option<i32>) -> Self {
-        let inner = INTERRUPTIONS.into_iter().find_map(|it| error.strip_prefix(it));
+        // The reason for an interruption may have a cause of its own.
+        let inner = phrases::interruption_reason(error);
         let text = inner.unwrap_or(error);
-        match RULES.iter().find(|(pattern, _)| starts_like(text, pattern)) {
+        match RULES.iter().find(|(errors, _)| errors.include(text)) {
             Some((_, cause)) => *cause,
             None if inner.is_some() => Self::Interrupted,
             None if exit_code.is_some() => Self::ExitCode,
@@ -100,13 +85,6 @@ impl Cause {
     }
 }
 
-fn starts_like(text: &str, pattern: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let rest = parts.next().and_then(|start| text.strip_prefix(start));
-    rest.and_then(|rest| parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)))
-        .is_some()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,10 +98,6 @@ mod tests {
             let (cause, rest) = line.split_once(' ').unwrap();
             let (code, error) = rest.split_once(' ').unwrap();
             assert_eq!(Cause::of(error, code.parse().ok()).as_str(), cause, "{error}");
-        }
-        for (pattern, _) in RULES {
-            let anywhere = format!("* {pattern}");
-            assert!(SAMPLES.lines().any(|it| starts_like(it, &anywhere)), "{pattern}");
         }
     }
 }

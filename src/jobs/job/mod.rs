@@ -20,6 +20,8 @@ use crate::jobs::options::{Options, known};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, format_limit, is_stdout_cut};
 use crate::msgpack::unpack::list;
+#[cfg(feature = "server")]
+use crate::phrases::EXITED_WITH;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 
 pub use crate::compat::assignment::Assignment;
@@ -281,9 +283,9 @@ pub struct StatusUpdate {
 #[cfg(feature = "server")]
 pub(crate) fn exit_error(code: i32, setup: &Setup) -> Option<String> {
     (!setup.is_ok(code)).then(|| match code {
-        0 => "exited with code 0, which is not among its ok-codes".into(),
-        EXIT_TRY_LATER => format!("asked to be tried again later: exited with code {code}"),
-        _ => format!("exited with code {code}"),
+        0 => format!("{EXITED_WITH}0, which is not among its ok-codes"),
+        EXIT_TRY_LATER => format!("asked to be tried again later: {EXITED_WITH}{code}"),
+        _ => format!("{EXITED_WITH}{code}"),
     })
 }
 

@@ -3,6 +3,7 @@
 use crate::jobs::duration::format_ms as span;
 use crate::jobs::job::Status;
 use crate::jobs::reason::{Chosen, JobReason, ReasonKeys, count, roughly, worded_reason};
+use crate::phrases;
 use crate::types::{Index, JobId, Millis, QueueName, Tag, WorkerId};
 
 const WAITS_FOR_ELEMENTS: &str = "It is waiting for its elements.";
@@ -219,15 +220,14 @@ fn behind(priority: u8, ahead: u64, higher: u64, is_more: bool) -> String {
 /// Formats an attempt's result, prefixed with a colon. Omits the exit code if the error already
 /// contains it.
 fn format_result(exit_code: Option<i32>, error: Option<&str>) -> String {
-    let code = exit_code.map(|code| format!("exit code {code}"));
-    match (code, error.filter(|error| !error.is_empty())) {
+    match (exit_code, error.filter(|error| !error.is_empty())) {
         (None, None) => String::new(),
-        (Some(code), None) => format!(": {code}"),
+        (Some(code), None) => format!(": exit code {code}"),
         (None, Some(error)) => format!(": {error}"),
-        (Some(code), Some(error)) if error.ends_with(code.trim_start_matches("exit ")) => {
+        (Some(code), Some(error)) if phrases::ends_with_code(error, code) => {
             format!(": {error}")
         }
-        (Some(code), Some(error)) => format!(": {code}, {error}"),
+        (Some(code), Some(error)) => format!(": exit code {code}, {error}"),
     }
 }
 

@@ -33,6 +33,7 @@ use crate::net::http::messages::{Admitted, Request, Response, text, while_admitt
 use crate::net::metrics::on_scrape;
 use crate::net::shared::{Ctx, Patience, Shared};
 use crate::net::stalls::Epoch;
+use crate::phrases::NOT_READY;
 use crate::transport::stream::Stream;
 use crate::types::TICK_MS;
 use crate::wire::message::{Code, Refusal, Request as Message};
@@ -278,7 +279,7 @@ async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> 
         },
         "/readyz" => match readiness(shared) {
             Ok(()) => text(StatusCode::OK, "ready\n"),
-            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
+            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{NOT_READY}{reason}\n")),
         },
         _ => return None,
     };

@@ -5,6 +5,7 @@ use crate::jobs::dependencies::workflow::purged_input;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
+use crate::phrases::{BATCH_FAILED, OLD_PREREQUISITE, PREREQUISITE};
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::retry_ordering::UnmetPrerequisites;
 use crate::queue::index::cycles::TooMany;
@@ -261,9 +262,9 @@ impl Machine {
         let is_purged = self.level >= Level::ORDERING && !self.jobs.contains_key(&other);
         let purged = if is_purged { " and was purged" } else { "" };
         let reason = if self.level >= Level::ORDERING {
-            format!("prerequisite {other} {ended}{purged}")
+            format!("{PREREQUISITE}{other} {ended}{purged}")
         } else {
-            format!("job {other}, which it is after, {ended}")
+            OLD_PREREQUISITE.with([&other]) + ended
         };
         self.end_by(id, policy, &reason, events);
     }
@@ -292,7 +293,7 @@ impl Machine {
             let counts_members = self.level >= Level::ORDERING;
             return self.change(callback, |job| job.release_callback(counts_members));
         }
-        let mut reason = format!("{bad} of the {all} jobs of its batch failed or were cancelled");
+        let mut reason = BATCH_FAILED.with([&bad, &all]);
         if self.level >= Level::RESILIENCE && job.constraints().has_lost_member {
             reason = purged_input(&format!("{reason}, and one of them"), callback);
         }

@@ -10,11 +10,11 @@ use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
+use crate::phrases::{CANCELLED, REPLACED, UNSTARTED};
 use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints;
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::results::split_output;
-use crate::queue::apply::retries::UNSTARTED;
 use crate::queue::job;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::job_extra::Extra;
@@ -123,7 +123,7 @@ impl Machine {
             };
         // The new job can no longer be rejected, so it is now safe to cancel the old jobs.
         for old in replaced.into_iter().flatten() {
-            let reason = format!("replaced by job {}", new.id);
+            let reason = format!("{REPLACED}{}", new.id);
             self.end(old, End::decided(Status::Cancelled, &reason), events);
         }
         let sequence = self.next_sequence;
@@ -294,7 +294,7 @@ impl Machine {
         if current && is_open && next.is_release() {
             events.extend(withdrawn(job));
             if next == NextStep::Unstarted {
-                self.requeue(update.job, Some(UNSTARTED), None);
+                self.requeue(update.job, Some(UNSTARTED.text()), None);
             } else {
                 self.wait_again(update.job, update.verdict.error.as_deref(), events);
                 self.keep_late_report(update);
@@ -330,18 +330,22 @@ impl Machine {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
         let Some(job) = job else { return CancelOutcome::NotFound };
         let has_open_elements = job.is_array() && job.members().is_some_and(|it| it.open > 0);
-        let reason = match job.status {
+        let activity = match job.status {
             // The elements would keep running, and are too many for one entry.
             Status::Pending if has_open_elements => return CancelOutcome::Ended(job.status),
-            Status::Pending => "cancelled while it waited",
-            Status::Running => "cancelled while it ran",
+            Status::Pending => "waited",
+            Status::Running => "ran",
             Status::Cancelled => return CancelOutcome::Cancelled,
             Status::Completed | Status::Failed => return CancelOutcome::Ended(job.status),
         };
         events.extend(withdrawn(job));
         let by = self.by.as_ref().map_or(String::new(), |by| format!(", by {}", by.name));
         self.begin_stop(id);
-        self.end(id, End::decided(Status::Cancelled, &format!("{reason}{by}")), events);
+        self.end(
+            id,
+            End::decided(Status::Cancelled, &format!("{CANCELLED}{activity}{by}")),
+            events,
+        );
         CancelOutcome::Cancelled
     }
 }

@@ -8,6 +8,7 @@ use crate::jobs::dependencies::workflow::purged_input;
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
+use crate::phrases::{GIVEN_BACK, INTERRUPTED, OUTCOME_UNKNOWN, PREREQUISITE, WRONG_STATUS};
 use crate::queue::apply::retry_ordering::UnmetPrerequisites;
 use crate::queue::digest::Fold;
 use crate::queue::index::groups::Group;
@@ -21,11 +22,7 @@ use crate::types::{Fence, JobId, Level, Millis};
 /// together.
 const JITTER_PART: u64 = 4;
 
-/// How the error of a released attempt starts.
-pub(in crate::queue) const RELEASED_PREFIX: &str = "given back";
-
-/// How the error of an attempt ends if its worker did not start it.
-pub(crate) const UNSTARTED: &str = "it had not started";
+pub(crate) const UNSTARTED: &str = crate::phrases::UNSTARTED.text();
 
 /// A release counts as an interruption only if the job has run for at least this long.
 pub(in crate::queue) const INTERRUPTION_MS_MIN: u64 = 1000;
@@ -122,7 +119,7 @@ impl Machine {
         let job =
             self.jobs.get(&id).filter(|_| !self.is_hidden(id)).ok_or(ChangeError::NotFound)?;
         if job.status != Status::Pending {
-            let reason = format!("the job is {}: {rule}", job.status.as_str());
+            let reason = format!("{WRONG_STATUS}{}: {rule}", job.status.as_str());
             return Err(ChangeError::Rejected(reason));
         }
         Ok(job)
@@ -163,12 +160,12 @@ impl Machine {
         let interrupted = self.interruptions(job);
         if let Some(max) = job.options().interruptions.filter(|max| interrupted > *max) {
             let times = if interrupted == 1 { "once" } else { &format!("{interrupted} times") };
-            let allowed = match max {
-                0 => "no interruption is allowed",
-                1 => "only 1 interruption is allowed",
-                max => &format!("only {max} interruptions are allowed"),
+            let limit = match max {
+                0 => "no interruption is",
+                1 => "only 1 interruption is",
+                max => &format!("only {max} interruptions are"),
             };
-            let reason = with_cause(&format!("interrupted {times}, but {allowed}"), why);
+            let reason = with_cause(&INTERRUPTED.with([&times, &limit]), why);
             // Finish the job first. The job's worker may have left, and a departed worker cannot
             // have a running job.
             self.end(id, End::decided(Status::Failed, &reason), events);
@@ -184,7 +181,7 @@ impl Machine {
         why: Option<&str>,
         interrupted: Option<u32>,
     ) {
-        let (now, error) = (self.wall(), with_cause(RELEASED_PREFIX, why));
+        let (now, error) = (self.wall(), with_cause(GIVEN_BACK.text(), why));
         self.change(id, |job| {
             let past = past_of(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
@@ -264,7 +261,7 @@ impl Machine {
     /// Fails retried jobs, each of which is paired with its purged prerequisite.
     fn fail_orphans(&mut self, orphans: Vec<(JobId, JobId)>, events: &mut Vec<Event>) {
         for (id, prerequisite) in orphans {
-            let reason = purged_input(&format!("prerequisite {prerequisite}"), id);
+            let reason = purged_input(&format!("{PREREQUISITE}{prerequisite}"), id);
             self.end(id, End::decided(Status::Failed, &reason), events);
         }
     }
@@ -401,7 +398,7 @@ fn with_cause(text: &str, cause: Option<&str>) -> String {
 pub(in crate::queue) fn outcome_unknown(why: &str) -> End {
     let why = cut(why, PAST_ERROR_BYTES_MAX);
     let reason =
-        format!("outcome unknown: {why}; the job runs at most once, so it was not requeued");
+        format!("{OUTCOME_UNKNOWN}{why}; the job runs at most once, so it was not requeued");
     End::decided(Status::Failed, &reason)
 }
 

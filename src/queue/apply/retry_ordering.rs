@@ -6,6 +6,7 @@
 
 use crate::jobs::dependencies::AfterFailed;
 use crate::jobs::job::Status;
+use crate::phrases;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -29,7 +30,7 @@ impl Job {
         // the error text.
         let error = self.ending.as_ref().filter(|it| !it.reported).and_then(|it| it.error.as_ref());
         self.extra.as_ref().is_some_and(|extra| extra.waits >> bit & 1 == 1)
-            || error.is_some_and(|error| error.starts_with(&format!("job {prerequisite},")))
+            || error.is_some_and(|error| phrases::names_old_prerequisite(error, prerequisite))
     }
 }
 

@@ -10,8 +10,8 @@ use crate::jobs::intake::Extension;
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{DURATION_MS_MAX, Options};
+use crate::phrases::TIMED_OUT;
 use crate::queue::apply::jobs::withdrawn;
-use crate::queue::index::suspects::TIMED_OUT;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -101,7 +101,7 @@ impl Machine {
         }
         let timeout_ms = job.options().timeout_ms.unwrap_or_default();
         let timeout = format_ms(timeout_ms.saturating_add(job.constraints().extension_ms));
-        let reason = format!("{TIMED_OUT} {timeout}, and its worker did not report an end");
+        let reason = format!("{TIMED_OUT}{timeout}, and its worker did not report an end");
         events.extend(withdrawn(job));
         // The deadline is measured from the assignment. After a network delay, the attempt may have
         // only just started. The worker then needs time to stop the attempt.

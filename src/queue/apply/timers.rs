@@ -3,6 +3,7 @@
 use crate::jobs::command::Event;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
+use crate::phrases::TTL_EXPIRED;
 use crate::queue::index::jobs::Timer;
 use crate::queue::index::sorted_map::lowest;
 use crate::queue::job::End;
@@ -64,7 +65,7 @@ impl Machine {
         match (job.status, job.extra.as_deref()) {
             (Status::Pending, _) if is_due(expires_ms) => {
                 let ttl = job.options().ttl_ms.unwrap_or_default();
-                let reason = format!("not begun within its ttl of {}", format_ms(ttl));
+                let reason = format!("{TTL_EXPIRED} of {}", format_ms(ttl));
                 self.end(id, End::decided(Status::Failed, &reason), events);
             }
             (Status::Pending, _) if is_due(held_ms) => {

@@ -8,9 +8,10 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessClaim;
 use crate::jobs::resources::{Resources, Selection};
+use crate::phrases::{LOST_CONTACT, PREFETCHED, WAS_LOST, WAS_RESTARTED, WORKER};
 use crate::queue::apply::jobs::withdrawn;
 use crate::queue::apply::retries::outcome_unknown;
-use crate::queue::index::suspects::{Blame, Crash, PREFETCHED};
+use crate::queue::index::suspects::{Blame, Crash};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
@@ -113,10 +114,10 @@ impl Machine {
         let former = self.detach_attempts(former, claim, crash);
         self.make_room_for_changes(&former, events);
         if let Some(crash) = crash {
-            self.take_back_after_crash(&former, crash, "was restarted", events);
+            self.take_back_after_crash(&former, crash, WAS_RESTARTED.text(), events);
         } else {
-            let why = "the worker lost contact with the leader, and the lease expired";
-            let why = (self.level >= Level::RESILIENCE).then_some(why);
+            let why = format!("{LOST_CONTACT}, and the lease expired");
+            let why = (self.level >= Level::RESILIENCE).then_some(why.as_str());
             for job in former.running.values() {
                 self.requeue_lost(*job, Loss::Released { why }, events);
             }
@@ -206,7 +207,7 @@ impl Machine {
         let worker = self.detach_attempts(worker, None, Some(crash));
         self.set_gone(&worker, WorkerState::Lost);
         self.make_room_for_changes(&worker, events);
-        self.take_back_after_crash(&worker, crash, "was lost", events);
+        self.take_back_after_crash(&worker, crash, WAS_LOST.text(), events);
         true
     }
 
@@ -278,16 +279,16 @@ impl Machine {
             Loss::Died { blame, fate, last } => (blame, fate, last),
         };
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
-            return self.end(id, outcome_unknown(&format!("worker {worker} {fate}")), events);
+            return self.end(id, outcome_unknown(&format!("{WORKER}{worker} {fate}")), events);
         }
         if blame == Blame::Prefetched {
-            let error = format!("worker {worker} {fate}; {PREFETCHED}");
+            let error = format!("{WORKER}{worker} {fate}; {PREFETCHED}");
             self.try_again(id, &End::decided(Status::Failed, &error), None);
             self.change(id, Job::note_prefetched_death);
             return;
         }
         if blame != Blame::Charged {
-            let why = format!("worker {worker} {fate}");
+            let why = format!("{WORKER}{worker} {fate}");
             self.requeue(id, Some(&why), None);
             if blame == Blame::Unclear {
                 self.change(id, Job::note_unclear_death);
@@ -300,7 +301,7 @@ impl Machine {
             Some((counts, end)) if counts == (used, attempts_max) => end,
             Some(_) | None => {
                 let counts = format!("{used} of {attempts_max} attempts used");
-                End::decided(Status::Failed, &format!("worker {worker} {fate}; {counts}"))
+                End::decided(Status::Failed, &format!("{WORKER}{worker} {fate}; {counts}"))
             }
         };
         if used < attempts_max {

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::jobs::options::RETRIES_MAX;
+use crate::phrases::{PREFETCHED, TIMED_OUT};
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::job_extra::Past;
@@ -32,12 +33,6 @@ const PREFETCH_TAG: &str = "raftq.prefetch";
 
 /// A job with this many free attempts counts as started, in case its worker never says so.
 const PREFETCHED_ATTEMPTS_MAX: u32 = 20;
-
-/// How the error of an attempt ends after [`Blame::Prefetched`].
-pub(in crate::queue) const PREFETCHED: &str = "the job may only have been prefetched";
-
-/// How the error starts if the leader ended an attempt because of its timeout.
-pub(in crate::queue) const TIMED_OUT: &str = "timed out after";
 
 /// What a job pays for an attempt that it loses with its worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,8 +132,8 @@ impl Job {
                     && past.worker.is_some()
                     && past.attempt < *next
                     && past.attempt > extra.forgiven
-                    && !past.error.starts_with(TIMED_OUT)
-                    && !past.error.ends_with(PREFETCHED)
+                    && !TIMED_OUT.trimmed().is_in(&past.error)
+                    && !PREFETCHED.is_in(&past.error)
             });
             deaths.map(|(past, _)| past)
         })

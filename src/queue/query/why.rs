@@ -3,7 +3,8 @@
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::Status;
 use crate::jobs::reason::{Chosen, DetailedExplanation, JobReason, count};
-use crate::queue::apply::retries::{INTERRUPTION_MS_MIN, RELEASED_PREFIX};
+use crate::phrases::GIVEN_BACK;
+use crate::queue::apply::retries::INTERRUPTION_MS_MIN;
 use crate::queue::apply::stopping_attempts::StoppingAttempt;
 use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -285,7 +286,7 @@ fn key_in_use(user: JobId) -> JobReason {
 
 fn interrupted(job: &Job) -> Option<JobReason> {
     let extra = job.extra.as_ref().filter(|extra| extra.interrupted > 0)?;
-    let given_back = extra.past.iter().rev().filter(|past| past.error.starts_with(RELEASED_PREFIX));
+    let given_back = extra.past.iter().rev().filter(|past| GIVEN_BACK.is_in(&past.error));
     let lasted_ms = given_back
         .map(|past| past.ended_ms.since(past.started_ms))
         .find(|ms| *ms >= INTERRUPTION_MS_MIN);

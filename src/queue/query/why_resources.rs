@@ -3,6 +3,7 @@
 use crate::collections::CollectExt;
 use crate::jobs::reason::JobReason;
 use crate::jobs::resources::{Resources, Size, format_amount};
+use crate::phrases::NO_WORKER_ACCEPTS;
 use crate::queue::index::ready_lines::Class;
 use crate::queue::index::resources::Room;
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -111,7 +112,7 @@ impl Machine {
             0 => String::new(),
             _ => format!(", and {others} more cannot run it either"),
         };
-        format!("no live worker accepts the job: worker {} {why}{more}", worker.id)
+        format!("no live worker {NO_WORKER_ACCEPTS}: worker {} {why}{more}", worker.id)
     }
 
     /// Returns a reason if the workers that could run a job are kept for other jobs.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::queue::apply::retries::UNSTARTED;
+use crate::phrases::{self, UNSTARTED};
 use crate::queue::job::Job;
 use crate::queue::job_extra::PAST_ERROR_BYTES_MAX;
 use crate::queue::machine::Machine;
@@ -14,15 +14,6 @@ const RETURNS_MAX: usize = 1 << 15;
 
 /// How many jobs each round checks for having finished.
 const SWEPT_PER_ROUND: usize = 4;
-
-/// How the task libraries of all releases say that they leave a job to another worker.
-const PHRASES: [&str; 5] = [
-    "this worker does not ",
-    "waiting for another version",
-    "the job needs version ",
-    "the job belongs to another application",
-    "cannot start a process for the task",
-];
 
 /// The workers that have returned a job. After a restart, a worker may have other code.
 pub(super) type Returners = BTreeSet<(Incarnation, WorkerId)>;
@@ -88,12 +79,12 @@ fn was_returned(job: &Job, delays_before: Option<u32>) -> bool {
     let Some(error) = extra.past.back().map(|last| &last.error) else { return false };
     // A delay would fail such a job, so it is returned as unstarted.
     if job.options().is_at_most_once() {
-        return error.ends_with(UNSTARTED);
+        return UNSTARTED.is_in(error);
     }
     // Python puts its phrase last, where the history may have cut it off.
     let may_be_cut = error.len() + size_of::<char>() > PAST_ERROR_BYTES_MAX;
     let was_delayed = extra.put_off > 0 && Some(extra.put_off) != delays_before;
-    was_delayed && (may_be_cut || PHRASES.iter().any(|phrase| error.contains(phrase)))
+    was_delayed && (may_be_cut || phrases::is_declined(error))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::jobs::job::NewJob;
+use crate::phrases::TOO_MANY_BATCHES;
 use crate::queue::apply::cycle_search_cost::ENTRY_LOOKS_MAX;
 use crate::replica::core::Replica;
 use crate::types::JobId;
@@ -34,7 +35,7 @@ pub(in crate::replica) fn join_budget_rejection(mut batches: Vec<JobId>) -> Refu
     batches.dedup();
     Refusal::invalid(format!(
         "these jobs belong to {} batches, and too many other jobs are waiting for those batches: \
-         submit jobs for fewer batches at a time",
+         submit jobs for {TOO_MANY_BATCHES} at a time",
         batches.len()
     ))
 }

@@ -3,6 +3,7 @@
 //! A level takes effect at the log entry that sets it. No leader proposes a command above the
 //! current level, so every node can apply every entry.
 
+use crate::phrases::NEEDS_LEVEL;
 use crate::queue::machine::Machine;
 use crate::raft::configuration;
 use crate::raft::core::Role;
@@ -167,7 +168,7 @@ impl<W> Replica<W> {
             return None;
         }
         let text = format!(
-            "this request needs level {needed}, but the cluster has level {level}. The level \
+            "this request {NEEDS_LEVEL} {needed}, but the cluster has level {level}. The level \
              rises after all nodes are upgraded; see `raftq cluster level`"
         );
         Some(Refusal::new(Code::FailedPrecondition, text))

@@ -10,11 +10,11 @@ use fastrand::Rng;
 use crate::client::clock::whole_ms;
 use crate::client::worker_protocol::Overtime;
 use crate::jobs::job::{Body, OUTPUT_BYTES_MAX, Verdict};
+use crate::phrases::{KILLED_BY, TIMED_OUT};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::types::{Fence, JobId};
 use crate::worker::guard::TIMEOUT_GRACE;
 use crate::worker::guard_protocol::{Event, Order, Prolong, Start};
-use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT};
 
 /// One in this many commands leaves a child process. The child outlives the shell and writes the
 /// last output.

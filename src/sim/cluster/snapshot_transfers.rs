@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use crate::node::snapshots::receive;
+use crate::phrases::SNAPSHOT_IO_FAILED;
 use crate::raft::core::SendError;
 use crate::raft::effects::{Offer, SendSnapshot};
 use crate::replica::input::Input;
@@ -248,7 +249,12 @@ impl World {
         let (Some(sender), Some(receiver)) = (store(from), store(to)) else { return Ok(()) };
         let data = match sender.snapshots().read_chunk(file.id, offset, chunk_bytes) {
             Ok(Some(data)) if !data.is_empty() => data,
-            Ok(Some(_)) => return Err(format!("node {from}: nothing at {offset} of its snapshot")),
+            Ok(Some(_)) => {
+                return Err(format!(
+                    "node {from} read no data at offset {offset} of its snapshot; expected a \
+                     chunk"
+                ));
+            }
             Ok(None) => {
                 // A newer snapshot has replaced the one being sent.
                 self.end_step(from, to, End::Broken);
@@ -260,7 +266,8 @@ impl World {
             if strays { offset.wrapping_add(self.network.rng.u64(1..5) * 64) } else { offset };
         match receiver.snapshots().write_chunk(file.id, wrong, &data) {
             Ok(_) if wrong != offset => Err(format!(
-                "node {to} took a chunk for {wrong} of a snapshot where {offset} was wanted"
+                "node {to} accepted a snapshot chunk at offset {wrong}; expected it to accept \
+                 only offset {offset}"
             )),
             Ok(next) => {
                 if let Some(transfer) = self.transfers.under_way.get_mut(&(from, to)) {
@@ -286,9 +293,10 @@ impl World {
                 self.end_step(from, to, End::Broken);
                 Ok(())
             }
-            Err(error) => {
-                Err(format!("node {to} does not take the right chunk at {offset}: {error}"))
-            }
+            Err(error) => Err(format!(
+                "node {to} rejected the snapshot chunk at offset {offset}; expected it to accept \
+                 that chunk: {error}"
+            )),
         }
     }
 
@@ -299,7 +307,7 @@ impl World {
         let Some(store) = self.node(to).and_then(|node| node.store.as_ref()) else { return Ok(()) };
         let (meta, machine) = match receive(store.snapshots(), file.id) {
             Ok(received) => received,
-            Err(why) if why.starts_with("a snapshot file:") => {
+            Err(why) if SNAPSHOT_IO_FAILED.is_in(&why) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {why}"));
                 self.end_step(from, to, End::Broken);
                 return Ok(());

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::phrases::SNAPSHOT_IO_FAILED;
 use crate::storage::error::is_out_of_space;
 
 /// Why a snapshot cannot be read or received. Complete files are unchanged.
@@ -16,7 +17,7 @@ pub enum SnapshotError {
     /// The caller rejected a record.
     #[error("a record of {file} was rejected: {what}")]
     Refused { file: String, what: String },
-    #[error("a snapshot file: {0}")]
+    #[error("{SNAPSHOT_IO_FAILED}{0}")]
     Io(#[from] io::Error),
 }
 

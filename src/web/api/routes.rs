@@ -7,6 +7,7 @@ use hyper::StatusCode;
 use percent_encoding::percent_decode_str;
 
 use crate::net::http::messages::Response;
+use crate::phrases::UNKNOWN_PATH;
 use crate::web::api::handler::Handler;
 use crate::web::api::responses::Description;
 use crate::web::api::route::{Access, Route};
@@ -209,7 +210,7 @@ pub(in crate::web) async fn answer(mut call: Call, path: &str) -> Response {
         methods.push(route.method);
     }
     if methods.is_empty() {
-        let text = format!("unknown path {path:?}: see GET /api/v1/openapi.json for the routes");
+        let text = format!("{UNKNOWN_PATH} {path:?}: see GET /api/v1/openapi.json for the routes");
         return response::refused_with(StatusCode::NOT_FOUND, &Refusal::not_found(text));
     }
     not_allowed(&methods)

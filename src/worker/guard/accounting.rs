@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal};
 
 use crate::jobs::job::Verdict;
 use crate::jobs::resources::{Usage, format_bytes};
+use crate::phrases::{MEMORY_LIMIT_EXCEEDED, PROBABLY_OUT_OF_MEMORY};
 use crate::worker::guard::cgroup::{Cgroup, Parent};
 use crate::worker::guard::meter::{Meters, Reading};
 use crate::worker::guard::process_tree;
@@ -153,7 +154,7 @@ impl Account<'_> {
         let is_killed =
             signal == Some(Signal::KILL.as_raw()) || verdict.exit_code == Some(EXIT_KILLED);
         if is_killed && self.shared.meters.has_seen_oom_kill() {
-            verdict.error = verdict.error.map(|error| format!("{error}, probably out of memory"));
+            verdict.error = verdict.error.map(|error| format!("{error}{PROBABLY_OUT_OF_MEMORY}"));
         }
         if let Some(limit) = self.cgroup.as_ref().and_then(Cgroup::reached_task_limit) {
             let note = format!("it was denied a process or thread, with a limit of {limit}");
@@ -170,7 +171,7 @@ impl Account<'_> {
             format!(", with {} of files in a tmpfs such as /tmp or /dev/shm", format_bytes(bytes))
         });
         format!(
-            "out of memory: killed for exceeding its limit of {}{}; raise --need mem with `raftq \
+            "{MEMORY_LIMIT_EXCEEDED} its limit of {}{}; raise --need mem with `raftq \
              dead retry {} --need mem=SIZE`",
             format_bytes(limit),
             files.unwrap_or_default(),

@@ -19,6 +19,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit};
 
 use crate::jobs::output_layout::Stream;
 use crate::jobs::output_path;
+use crate::phrases::{BAD_DIRECTORY, BAD_OUTPUT_FILE, CANNOT_START, CANNOT_SWITCH_USER};
 use crate::worker::emptied_files::{self, RESUMES};
 use crate::worker::guard::environment::{Environment, Surroundings};
 use crate::worker::guard::pipes::Pipes;
@@ -99,13 +100,13 @@ impl Launcher {
             return Err(not_started());
         }
         let Some(program) = start.argv.first() else {
-            return Err(LaunchError::Impossible("cannot start an empty command".into()));
+            return Err(LaunchError::Impossible(format!("{CANNOT_START}an empty command")));
         };
         let program = cut_text(program, PROGRAM_BYTES_QUOTED);
         let found = self.surroundings.of(start);
         let cannot_start = |error: &io::Error| {
             let reason = reason_in(error, &start.argv, &found, self.surroundings.user.is_some());
-            format!("cannot start '{program}': {reason}")
+            format!("{CANNOT_START}'{program}': {reason}")
         };
         let (Spawned { pid, failure }, mut pipes) = match self.spawn(start, &found, table, cgroup) {
             Ok(spawned) => spawned.ok_or_else(not_started)?,
@@ -131,7 +132,7 @@ impl Launcher {
             let folder = folder_of(&found).display().to_string();
             let folder = cut_text(&folder, PROGRAM_BYTES_QUOTED);
             format!(
-                "cannot start '{program}' in the directory {folder}: {error}. The directory must \
+                "{CANNOT_START}'{program}{BAD_DIRECTORY}{folder}: {error}. The directory must \
                  exist on every node that may run the job"
             )
         } else if matches!(step, Step::OpenStdout | Step::OpenStderr) {
@@ -140,12 +141,12 @@ impl Launcher {
                 if step == Step::OpenStdout { ("stdout", stdout) } else { ("stderr", stderr) };
             let path = folder_of(&found).join(path.unwrap_or_default()).display().to_string();
             format!(
-                "cannot start '{program}': cannot write {name} to {}: {error}. The command's user \
-                 must be able to create the file on every node that may run the job",
+                "{CANNOT_START}'{program}{BAD_OUTPUT_FILE}{name} to {}: {error}. The command's \
+                 user must be able to create the file on every node that may run the job",
                 cut_text(&path, PROGRAM_BYTES_QUOTED)
             )
         } else if step == Step::SwitchUser {
-            format!("cannot switch to the --run-as user: {error}. Check the node's privileges")
+            format!("{CANNOT_SWITCH_USER}: {error}. Check the node's privileges")
         } else {
             cannot_start(&error)
         };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::jobs::job::Verdict;
+use crate::phrases;
 use crate::worker::clock::Moment;
 
 /// After a signal kills a command, the worker waits this long for the node's own stop signal. Both
@@ -35,7 +36,7 @@ impl Signalled {
         let with_the_guard =
             self.guard_at.is_some_and(|at| stopping || now.since(at) < STOP_SIGNAL_WAIT);
         // The guard also signals commands that time out, so their exits can look the same.
-        let is_late = verdict.error.as_ref().is_some_and(|error| error.starts_with(TIMED_OUT));
+        let is_late = verdict.error.as_ref().is_some_and(|error| phrases::TIMED_OUT.is_in(error));
         !verdict.completed && !is_late && (was_asked_to_end(verdict) || with_the_guard)
     }
 }
@@ -43,7 +44,7 @@ impl Signalled {
 /// Returns whether a stop signal killed the command. For a shell, a killed child also counts.
 #[must_use]
 pub fn was_asked_to_end(verdict: &Verdict) -> bool {
-    let error = verdict.error.as_deref().and_then(|error| error.strip_prefix(KILLED_BY));
+    let error = verdict.error.as_deref().and_then(|error| phrases::KILLED_BY.after(error));
     let signal = error.and_then(|number| number.split(' ').next()?.parse().ok());
     !verdict.completed && stop_signal(verdict.exit_code, signal).is_some()
 }
@@ -55,10 +56,10 @@ pub(in crate::worker) fn stop_signal(exit_code: Option<i32>, signal: Option<i32>
 }
 
 /// The error starts with this text if a signal killed the command. The signal number follows.
-pub const KILLED_BY: &str = "killed by signal ";
+pub const KILLED_BY: &str = phrases::KILLED_BY.text();
 
 /// The error starts with this text if the command timed out. The timeout follows.
-pub const TIMED_OUT: &str = "timed out after ";
+pub const TIMED_OUT: &str = phrases::TIMED_OUT.text();
 
 #[cfg(test)]
 mod tests {

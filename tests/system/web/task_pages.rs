@@ -205,16 +205,25 @@ fn failures_and_statistics_are_kept_apart_by_task() {
 #[test]
 fn overview_reports_a_task_that_workers_keep_declining() {
     let cluster = Cluster::start("web declined", 1, &[]);
-    submit(&cluster, [task("added-later", "1")]);
-    let error = "this worker does not know the task added-later";
-    let attempts = std::cell::Cell::new(0);
-    work(&cluster, 5, |_| {
-        assert!(!section(&cluster, "/", "verdict").contains("declining"));
-        let delay_ms = if attempts.replace(attempts.get() + 1) < 4 { 1 } else { 3_600_000 };
-        json!({"error": error, "retry_after_ms": delay_ms})
+    let rows =
+        include_str!("../../support/phrases.txt").lines().filter(|it| it.contains(" declined|"));
+    let mut errors: Vec<_> = rows.filter_map(|row| row.rsplit('|').next()).collect();
+    assert_eq!(errors.len(), 5);
+    errors.push("retry after 60 s: the quota is used up");
+    submit(&cluster, (0..6).map(|number| task(&format!("later-{number}"), &number.to_string())));
+    let attempts = std::cell::RefCell::new([0; 6]);
+    let is_reported = |number: usize| {
+        let warning = format!("keep declining 1 job of task later-{number}");
+        section(&cluster, "/", "verdict").contains(&warning)
+    };
+    work(&cluster, 6 * 5, |payload| {
+        let number: usize = payload.parse().unwrap();
+        assert!(!is_reported(number));
+        attempts.borrow_mut()[number] += 1;
+        let delay_ms = if attempts.borrow()[number] < 5 { 1 } else { 3_600_000 };
+        json!({"error": errors[number], "retry_after_ms": delay_ms})
     });
-    let verdict = section(&cluster, "/", "verdict");
-    assert!(verdict.contains("keep declining 1 job of task added-later"), "{verdict}");
+    assert_eq!([0, 1, 2, 3, 4, 5].map(is_reported), [true, true, true, true, true, false]);
 }
 
 #[test]

@@ -11,7 +11,8 @@ use crate::cli::support::exit::narrate;
 use crate::cli::support::session::{REQUEST_TIME, Session};
 use crate::client::call::decisions::SUBMIT_REPEATED_MAX;
 use crate::client::client::CallOptions;
-use crate::client::error::{Error, TLS_FAILURE};
+use crate::client::error::Error;
+use crate::phrases::TLS_FAILURE;
 use crate::types::JobId;
 use crate::wire::message::{Code, Request};
 
@@ -35,7 +36,7 @@ fn is_undecided(error: &Error) -> bool {
 fn is_outage(error: &Error) -> bool {
     is_undecided(error)
         && error.refusal().is_none_or(|no| no.code != Code::ResourceExhausted)
-        && error.story().is_none_or(|story| !story.last.contains(TLS_FAILURE))
+        && error.story().is_none_or(|story| !TLS_FAILURE.is_in(&story.last))
 }
 
 fn repeat_while<T>(
@@ -144,7 +145,10 @@ mod tests {
         for error in [
             refused(Refusal::new(Code::ResourceExhausted, "the queue is full")),
             refused(Refusal::not_found("no such job")),
-            Error::Unreachable(Box::new(Story { last: TLS_FAILURE.into(), ..Story::default() })),
+            Error::Unreachable(Box::new(Story {
+                last: TLS_FAILURE.to_string(),
+                ..Story::default()
+            })),
         ] {
             assert_eq!(outcome(job, None, &[Error::Unknown(story()), error.clone()]), unknown);
             assert_eq!(outcome(job, None, &[Error::NoLeader(story()), error.clone()]), Some(error));

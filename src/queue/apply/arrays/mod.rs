@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::command::{ChangeError, Event, Outcome};
 use crate::jobs::dependencies::Members;
-use crate::jobs::dependencies::array::{NEEDS_ELEMENTS, element_id};
+use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::{NewJob, Status};
+use crate::phrases::{ELEMENTS_FAILED, ELEMENTS_MISSING, NEEDS_ELEMENTS};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
 use crate::types::JobId;
@@ -51,12 +52,12 @@ impl Machine {
         let counts = [(failed, "failed"), (cancelled, "cancelled")].into_iter();
         let counts = counts.filter(|(count, _)| *count > 0);
         let counts: Vec<String> = counts.map(|(count, word)| format!("{count} {word}")).collect();
-        let mut reason = format!("{} of {size} elements", counts.join(" and "));
+        let mut reason = ELEMENTS_FAILED.with([&counts.join(" and "), &size]);
         if job.constraints().has_lost_member {
             reason.push_str("; some of them were purged, so the array cannot complete");
         }
         let end = if submitted < u64::from(size) {
-            let reason = format!("only {submitted} of {size} elements were submitted");
+            let reason = ELEMENTS_MISSING.with([&submitted, &size]);
             End::decided(Status::Failed, &reason)
         } else if failed > 0 {
             End::decided(Status::Failed, &reason)

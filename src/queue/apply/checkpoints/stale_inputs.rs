@@ -10,6 +10,7 @@
 //! that, so a member's change sets a flag on the callback, as does the purge of a prerequisite.
 
 use crate::jobs::job::Status;
+use crate::phrases::STALE_INPUT;
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -124,7 +125,7 @@ pub(in crate::queue) fn stale_checkpoints(id: JobId) -> End {
 
 fn stale_error(id: JobId, when: &str) -> String {
     format!(
-        "an input ran again {when} stale; to run it from the beginning: raftq dead retry \
+        "{STALE_INPUT}{when} stale; to run it from the beginning: raftq dead retry \
          --restart {id}"
     )
 }

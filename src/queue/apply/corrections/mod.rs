@@ -8,6 +8,7 @@ use crate::jobs::command::ChangeError;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::Options;
+use crate::phrases::WRONG_STATUS;
 use crate::queue::machine::Machine;
 use crate::types::JobId;
 
@@ -32,7 +33,7 @@ impl Machine {
             }
         };
         if let Some(rule) = rule {
-            let reason = format!("the job is {}: {rule}", job.status.as_str());
+            let reason = format!("{WRONG_STATUS}{}: {rule}", job.status.as_str());
             return Err(ChangeError::Rejected(reason));
         }
         let options = correction.applied_to(job.options());

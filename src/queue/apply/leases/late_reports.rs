@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use crate::jobs::job::{ERROR_BYTES_MAX, Status, StatusUpdate, Verdict};
+use crate::phrases::COMPLETED_LATE;
 use crate::queue::apply::results::split_output;
 use crate::queue::job::{End, cut};
 use crate::queue::job_extra::PAST_ERROR_BYTES_MAX;
 use crate::queue::machine::Machine;
 use crate::types::Level;
-
-const COMPLETED_NOTE: &str = "; the worker later reported that the attempt had completed";
 
 impl Machine {
     /// Adds a report's output and exit code to the job's last attempt, which was cancelled, lost
@@ -49,10 +48,11 @@ impl Machine {
     }
 }
 
-/// Appends [`COMPLETED_NOTE`] to an error if the attempt completed, shortening the error to fit.
+/// Appends [`COMPLETED_LATE`] to an error if the attempt completed, shortening the error to fit.
 fn with_note(error: &str, completed: bool, bytes_max: usize) -> Box<str> {
-    if !completed || error.ends_with(COMPLETED_NOTE) {
+    if !completed || COMPLETED_LATE.is_in(error) {
         return error.into();
     }
-    [cut(error, bytes_max - COMPLETED_NOTE.len()), COMPLETED_NOTE].concat().into()
+    let note = COMPLETED_LATE.text();
+    [cut(error, bytes_max - note.len()), note].concat().into()
 }

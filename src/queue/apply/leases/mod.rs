@@ -17,6 +17,7 @@ use crate::jobs::lease::{
     ATTEMPTS_MAX, AUTO_AT_MOST_ONCE_MS, ForgetOutcome, LEASE_MS_MAX, LEASE_MS_MIN, Lease,
     LeaseView, ProcessClaim,
 };
+use crate::phrases::{RETURNED_WITHOUT_ATTEMPT, WAS_LOST};
 use crate::queue::apply::workers::Loss;
 use crate::queue::index::leases::{Detachment, LeasedAttempt, Leases};
 use crate::queue::index::suspects::{Blame, Crash};
@@ -160,7 +161,7 @@ impl Machine {
             if kept.contains(&attempt.fence) {
                 self.adopt(attempt);
             } else {
-                self.end_detached(job, "returned without this attempt", events);
+                self.end_detached(job, RETURNED_WITHOUT_ATTEMPT.text(), events);
             }
         }
     }
@@ -197,7 +198,7 @@ impl Machine {
     ) {
         if let Some(attempt) = self.detached_by(job, index) {
             let fate =
-                format!("was lost, and the lease of {} expired", format_ms(attempt.lease_ms));
+                format!("{WAS_LOST}, and the lease of {} expired", format_ms(attempt.lease_ms));
             self.end_detached(job, &fate, events);
         }
     }
@@ -223,7 +224,7 @@ impl Machine {
             Some(_) | None => {}
         }
         let by = self.by.as_ref().map_or(String::new(), |by| format!(" by {}", by.name));
-        let fate = format!("was lost, and declared dead{by}");
+        let fate = format!("{WAS_LOST}, and declared dead{by}");
         jobs.iter().for_each(|job| self.end_detached(*job, &fate, events));
         ForgetOutcome::Ended(jobs.len())
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::collections;
 use crate::jobs::job::Status;
 use crate::jobs::terminal::{Colours, readable};
+use crate::phrases::{self, EXITED_WITH, TRACEBACK};
 use crate::queue::job::Job;
 use crate::queue::payload_store::Kept;
 use crate::types::{Millis, QueueName};
@@ -47,12 +48,12 @@ pub(crate) fn groups<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> 
 /// error is only an exit code, the last line of output usually has the reason.
 pub(crate) fn summary(job: &Job) -> Option<String> {
     let (error, output) = error_and_output(job)?;
-    let output = if error.starts_with("exited with code") { output } else { &[] };
+    let output = if EXITED_WITH.trimmed().is_in(error) { output } else { &[] };
     let tail = output.get(output.len().saturating_sub(TAIL_BYTES)..).unwrap_or_default();
     let tail = readable(tail, Colours::Dropped);
-    let line = lines(&tail).rfind(|line| step_in(line).is_none()).or_else(|| {
+    let line = lines(&tail).rfind(|line| phrases::failed_step(line).is_none()).or_else(|| {
         // A Python traceback ends with its exception.
-        if error.starts_with("Traceback") { lines(error).next_back() } else { lines(error).next() }
+        if TRACEBACK.is_in(error) { lines(error).next_back() } else { lines(error).next() }
     });
     let line = line.unwrap_or("no error message");
     let start: String = line.chars().take(SUMMARY_CHARS_MAX).collect();
@@ -83,12 +84,7 @@ pub(crate) fn failed_step(job: &Job) -> Option<String> {
     let (_, output) = error_and_output(job).filter(|_| job.status != Status::Cancelled)?;
     let kept = job.kept_output().and_then(|kept| kept.read());
     let output = kept.as_ref().map_or(output, |bytes| &**bytes);
-    String::from_utf8_lossy(output).lines().rev().find_map(step_in).map(String::from)
-}
-
-/// Returns the name in a line such as `raftq: step "charge" failed`.
-fn step_in(line: &str) -> Option<&str> {
-    line.split_once("raftq: step \"")?.1.strip_suffix("\" failed")
+    String::from_utf8_lossy(output).lines().rev().find_map(phrases::failed_step).map(String::from)
 }
 
 fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {

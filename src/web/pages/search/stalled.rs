@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use crate::jobs::job::Status;
+use crate::phrases;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
 use crate::web::pages::search::scan::{Budget, scan};
-
-/// How the task libraries say that they leave a job to a worker with other code.
-const DECLINED: [&str; 2] = ["this worker does not ", "waiting for another version"];
 
 /// During a rolling deployment, old workers decline a job a few times.
 const DECLINES_MIN: u32 = 5;
@@ -60,7 +58,7 @@ impl<'a> Stalled<'a> {
 fn is_declined(job: &Job) -> bool {
     let extra = job.extra.as_ref().filter(|extra| extra.put_off >= DECLINES_MIN);
     let last = extra.and_then(|extra| extra.past.back());
-    last.is_some_and(|last| DECLINED.iter().any(|words| last.error.contains(words)))
+    last.is_some_and(|last| phrases::is_declined(&last.error))
 }
 
 /// Returns whether a pending job waits for an input that has failed or was cancelled.

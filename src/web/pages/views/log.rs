@@ -11,6 +11,7 @@ use crate::jobs::change::{Change, Event, Position};
 use crate::jobs::intake::Intake;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
+use crate::phrases::EXITED_WITH;
 use crate::types::{Index, JobId, QueueName};
 use crate::web::pages::layout::{Content, Frame, Tab, draw, error_page_with};
 use crate::web::pages::search::Terms;
@@ -235,7 +236,7 @@ fn details(change: &Change) -> String {
     let mut words: Vec<String> = Vec::new();
     words.extend(change.attempt.map(|attempt| format!("attempt {attempt}")));
     words.extend(change.fence.map(|fence| format!("fence {fence}")));
-    let has_code = change.error.as_ref().is_some_and(|it| it.starts_with("exited with code"));
+    let has_code = change.error.as_ref().is_some_and(|it| EXITED_WITH.trimmed().is_in(it));
     words.extend(change.exit_code.filter(|_| !has_code).map(|code| format!("exit code {code}")));
     words.extend(change.rule.as_deref().map(rule_in_words));
     words.extend(change.intake.map(Intake::as_str).map(String::from));

@@ -1,0 +1,406 @@
+//! Every part of a message that a program recognizes by its wording.
+//!
+//! Stored errors and released clients make this text a protocol, so **no phrase may change**. Code
+//! that writes a phrase formats the constant, and code that reads one calls [`Phrase::is_in`]. Give
+//! a new distinction a field, not a phrase.
+//!
+//! `tests/support/phrases.txt` fixes the text for this module, and for its counterparts in Python
+//! (`_core/_phrases.py`) and Node.js (`phrases.ts`). `tests/logic/message_text.rs` rejects a match
+//! on message text anywhere else.
+
+#![cfg_attr(
+    not(feature = "server"),
+    expect(dead_code, reason = "the client uses only some of the phrases")
+)]
+
+use std::fmt;
+
+/// Where a reader looks for a phrase.
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Start,
+    Anywhere,
+    End,
+}
+
+/// A fixed part of a message. Its text has a `*` for each of `VALUES` values.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Phrase<const VALUES: usize = 0> {
+    place: Place,
+    text: &'static str,
+}
+
+impl<const VALUES: usize> Phrase<VALUES> {
+    /// Returns the phrase with its values.
+    pub(crate) fn with(self, values: [&dyn fmt::Display; VALUES]) -> String {
+        let mut parts = self.text.split('*');
+        let start = parts.next().unwrap_or_default().to_owned();
+        parts.zip(values).fold(start, |text, (part, value)| text + &value.to_string() + part)
+    }
+
+    /// Returns whether a message has the phrase in its place.
+    pub(crate) fn is_in(self, message: &str) -> bool {
+        self.after(message).is_some()
+    }
+
+    /// Returns the rest of a message that has the phrase.
+    pub(crate) fn after(self, message: &str) -> Option<&str> {
+        let parts = self.text.splitn(VALUES + 1, '*');
+        match self.place {
+            Place::Start => skip_start(message, parts),
+            Place::Anywhere => skip_each(message, parts),
+            Place::End => message.ends_with(self.text).then_some(""),
+        }
+    }
+}
+
+impl Phrase {
+    pub(crate) const fn text(self) -> &'static str {
+        self.text
+    }
+
+    /// Returns the phrase without its final space, for the readers that do not require it.
+    pub(crate) const fn trimmed(self) -> Self {
+        Self { text: self.text.trim_ascii_end(), ..self }
+    }
+
+    /// Returns the rest of a log that starts with the phrase. A log need not be UTF-8.
+    pub(crate) fn after_bytes(self, log: &[u8]) -> Option<&[u8]> {
+        log.strip_prefix(self.text.as_bytes())
+    }
+
+    /// Returns a message without the phrase.
+    pub(crate) fn removed_from(self, message: &str) -> String {
+        message.replace(self.text, "")
+    }
+}
+
+impl fmt::Display for Phrase {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.text)
+    }
+}
+
+/// Returns what follows the parts, if a message starts with the first and has the others in order.
+fn skip_start<'a>(message: &str, mut parts: impl Iterator<Item = &'a str>) -> Option<&str> {
+    skip_each(message.strip_prefix(parts.next()?)?, parts)
+}
+
+fn skip_each<'a>(message: &str, mut parts: impl Iterator<Item = &'a str>) -> Option<&str> {
+    parts.try_fold(message, |rest, part| Some(rest.split_once(part)?.1))
+}
+
+macro_rules! phrases {
+    ($($(#[$doc:meta])* $name:ident $(<$values:literal>)? = $place:ident($text:literal);)*) => {
+        $(
+            $(#[$doc])*
+            pub(crate) const $name: Phrase $(<$values>)? =
+                Phrase { place: Place::$place, text: $text };
+        )*
+
+        #[cfg(test)]
+        fn check_each(table: &mut tests::Table) {
+            $(table.check(stringify!($name), $name);)*
+        }
+    };
+}
+
+phrases! {
+    // Stored errors that a worker writes.
+
+    /// The timeout follows. The state machine reads it without the space.
+    TIMED_OUT = Start("timed out after ");
+    /// The signal's number follows.
+    KILLED_BY = Start("killed by signal ");
+    EXITED_WITH = Start("exited with code ");
+    OUT_OF_MEMORY = Anywhere("out of memory");
+    MEMORY_KILL = Start("out of memory");
+    MEMORY_LIMIT_EXCEEDED = Start("out of memory: killed for exceeding");
+    PROBABLY_OUT_OF_MEMORY = Anywhere(", probably out of memory");
+    CANNOT_START = Start("cannot start ");
+    /// Follows the quoted program if the working directory is at fault.
+    BAD_DIRECTORY = Anywhere("' in the directory ");
+    /// Follows the quoted program if an output file is at fault.
+    BAD_OUTPUT_FILE = Anywhere("': cannot write ");
+    /// The standard library writes this for `ENOENT`.
+    NO_SUCH_FILE = Anywhere("(os error 2)");
+    CANNOT_SWITCH_USER = Start("cannot switch to the --run-as user");
+    NOT_BEGUN = Start("not begun: ");
+    LEASE_EXPIRED<1> = Start("its lease of * expired");
+    GUARD_FAILED = Start("its worker's guard process ");
+    /// Django does not count such an attempt.
+    WORKER_STOPPED = End("its worker was stopped");
+    /// Python writes this. The last line of such an error has the exception.
+    TRACEBACK = Start("Traceback");
+
+    // Stored errors with which a task library declines a job: see `is_declined`.
+
+    NOT_UNDERSTOOD = Anywhere("this worker does not ");
+    AWAITS_VERSION = Anywhere("waiting for another version");
+    NEEDS_VERSION = Anywhere("the job needs version ");
+    OTHER_APPLICATION = Anywhere("the job belongs to another application");
+    NO_TASK_PROCESS = Anywhere("cannot start a process for the task");
+
+    // Stored errors that the state machine writes.
+
+    /// The attempt was released. `: ` and the reason may follow.
+    GIVEN_BACK = Start("given back");
+    /// The worker did not start the attempt.
+    UNSTARTED = End("it had not started");
+    OUTCOME_UNKNOWN = Start("outcome unknown: ");
+    /// The values are the number of interruptions, and the limit with its verb.
+    INTERRUPTED<2> = Start("interrupted *, but * allowed");
+    /// The worker's name follows, then a space and one of the next three phrases.
+    WORKER = Start("worker ");
+    WAS_LOST = Anywhere("was lost");
+    WAS_RESTARTED = Anywhere("was restarted");
+    RETURNED_WITHOUT_ATTEMPT = Anywhere("returned without this attempt");
+    LOST_CONTACT = Start("the worker lost contact with the leader");
+    /// The lost attempt did not use up a retry.
+    PREFETCHED = End("the job may only have been prefetched");
+    COMPLETED_LATE = End("; the worker later reported that the attempt had completed");
+    TTL_EXPIRED = Start("not begun within its ttl");
+    /// The prerequisite's id follows, then a space and how it finished.
+    PREREQUISITE = Start("prerequisite ");
+    /// The form of [`PREREQUISITE`] below `Level::ORDERING`.
+    OLD_PREREQUISITE<1> = Start("job *, which it is after, ");
+    /// No retry can repair the job, because of a prerequisite or a batch member.
+    PURGED_INPUT = Anywhere("was purged and is not known to have completed");
+    STALE_INPUT = Start("an input ran again ");
+    BATCH_FAILED<2> = Start("* of the * jobs of its batch failed or were cancelled");
+    /// The first value is such as `2 failed and 1 cancelled`.
+    ELEMENTS_FAILED<2> = Start("* of * elements");
+    ELEMENTS_MISSING<2> = Start("only * of * elements were submitted");
+    CANCELLED = Start("cancelled while it ");
+    REPLACED = Start("replaced by job ");
+
+    // Lines in an attempt's log.
+
+    /// The value is the step's name in double quotes.
+    STEP_FAILED<1> = Anywhere("raftq: step * failed");
+    /// The stream's name follows.
+    FILE_EMPTIED =
+        Start("raftq: this attempt resumes from a cursor or a step, but has emptied its --");
+
+    // Responses of a node.
+
+    /// The job's status, which follows, does not allow the change.
+    WRONG_STATUS = Start("the job is ");
+    /// An array cannot be cancelled without its elements.
+    HAS_OPEN_ELEMENTS = Start("the array has unfinished elements");
+    /// An array cannot be retried without its elements.
+    NEEDS_ELEMENTS = Start("an array is retried through its elements");
+    /// Follows the id of the job that holds the key.
+    KEY_TAKEN = Anywhere(" has its unique key");
+    /// The Node.js package replaces this and the next phrase with the names of its own options.
+    UNIQUE_UNTIL_FLAG = Anywhere("--unique-until started");
+    UNIQUE_FOR_FLAG = Anywhere("`unique-for`");
+    NEEDS_LEVEL = Anywhere("needs level");
+    /// A node that cannot decode a worker's selection of commands names this field.
+    SELECTION_FIELD = Anywhere("selected_commands");
+    /// Some worker is large enough, but rejects the job for another reason.
+    NO_WORKER_ACCEPTS = Anywhere("accepts the job");
+    TOO_MANY_BATCHES = Anywhere("fewer batches");
+    /// The Node.js package recognizes an older node by this and the next phrase.
+    UNKNOWN_PATH = Start("unknown path");
+    UNKNOWN_PARAMETER<1> = Anywhere("unknown parameter `*`");
+    /// Its HTTP status is 408.
+    SLOW_BODY = Start("the body did not arrive in time, so nothing was done: retry");
+    /// The body of `/readyz`.
+    NOT_READY = Start("not ready: ");
+
+    // Messages that one process both writes and reads.
+
+    TLS_FAILURE = Anywhere("TLS failure");
+    /// Followers report a leader that the client cannot reach.
+    LEADER_UNREACHABLE = Anywhere("leads and cannot be reached from here");
+    NOTHING_SUBMITTED = Anywhere("; nothing was submitted");
+    ZERO_BYTE = Anywhere("zero byte");
+    LOOKS_LIKE_UTF16 = Anywhere("looks like UTF-16");
+    NOT_UTF8 = Anywhere("not UTF-8");
+    NO_MAIL = Start(
+        "no mail is sent: output is stored with each job. For mail about failures, add \
+         --on-failure 'mail -s \"$RAFTQ_CRON failed\" \"$MAILTO\"'"
+    );
+    SNAPSHOT_IO_FAILED = Start("a snapshot file: ");
+}
+
+/// How the task libraries of all releases say that they leave a job to a worker with other code.
+const DECLINES: [Phrase; 5] =
+    [NOT_UNDERSTOOD, AWAITS_VERSION, NEEDS_VERSION, OTHER_APPLICATION, NO_TASK_PROCESS];
+
+/// Returns whether an attempt's error says that its worker declined the job. A handler's own error
+/// can have the same words, so check also that the worker asked for a delay.
+pub(crate) fn is_declined(error: &str) -> bool {
+    DECLINES.iter().any(|phrase| phrase.is_in(error))
+}
+
+/// Returns the reason for which an attempt was released, or has an unknown outcome.
+pub(crate) fn interruption_reason(error: &str) -> Option<&str> {
+    GIVEN_BACK
+        .after(error)
+        .and_then(|rest| rest.strip_prefix(": "))
+        .or(OUTCOME_UNKNOWN.after(error))
+}
+
+/// Returns whether an error is the [`OLD_PREREQUISITE`] of this prerequisite.
+pub(crate) fn names_old_prerequisite(error: &str, prerequisite: impl fmt::Display) -> bool {
+    error.starts_with(&format!("job {prerequisite},"))
+}
+
+/// Returns whether an error ends with its exit code, as [`EXITED_WITH`] does.
+pub(crate) fn ends_with_code(error: &str, code: impl fmt::Display) -> bool {
+    error.ends_with(&format!("code {code}"))
+}
+
+/// Returns the name in a [`STEP_FAILED`] line.
+pub(crate) fn failed_step(line: &str) -> Option<&str> {
+    line.split_once("raftq: step \"")?.1.strip_suffix("\" failed")
+}
+
+/// Returns the id in a [`KEY_TAKEN`] refusal.
+pub(crate) fn key_holder(refusal: &str) -> Option<&str> {
+    refusal.split_once(KEY_TAKEN.text)?.0.rsplit(' ').next()
+}
+
+/// The starts of the stored errors that have one cause. `*` matches any text.
+#[derive(Clone, Copy)]
+pub(crate) struct Errors(&'static [&'static str]);
+
+impl Errors {
+    pub(crate) fn include(self, error: &str) -> bool {
+        self.0.iter().any(|pattern| skip_start(error, pattern.split('*')).is_some())
+    }
+}
+
+pub(crate) const MEMORY_ERRORS: Errors = Errors(&[
+    MEMORY_LIMIT_EXCEEDED.text,
+    "killed by signal *, probably out of memory",
+    "exited with code *, probably out of memory",
+]);
+pub(crate) const TIMEOUT_ERRORS: Errors = Errors(&[TIMED_OUT.text]);
+pub(crate) const SIGNAL_ERRORS: Errors = Errors(&[KILLED_BY.text]);
+pub(crate) const START_ERRORS: Errors =
+    Errors(&[CANNOT_START.text, CANNOT_SWITCH_USER.text, NOT_BEGUN.text]);
+pub(crate) const LOSS_ERRORS: Errors = Errors(&[
+    "worker * was lost",
+    "worker * was restarted",
+    "worker * returned without this attempt",
+    LOST_CONTACT.text,
+    LEASE_EXPIRED.text,
+    GUARD_FAILED.text,
+]);
+pub(crate) const INTERRUPTION_ERRORS: Errors = Errors(&[GIVEN_BACK.text, "interrupted * allowed"]);
+pub(crate) const EXPIRY_ERRORS: Errors = Errors(&[TTL_EXPIRED.text]);
+pub(crate) const PREREQUISITE_ERRORS: Errors = Errors(&[
+    PREREQUISITE.text,
+    OLD_PREREQUISITE.text,
+    STALE_INPUT.text,
+    "* jobs of its batch failed or were cancelled",
+    "* failed of * elements",
+    "* cancelled of * elements",
+    "only * elements were submitted",
+]);
+pub(crate) const CANCEL_ERRORS: Errors = Errors(&[CANCELLED.text, REPLACED.text]);
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// The tests of the Python and Node.js packages read the same file.
+    const TABLE: &str = include_str!("../tests/support/phrases.txt");
+
+    fn rows() -> impl Iterator<Item = [&'static str; 5]> {
+        let lines = TABLE.lines().filter(|line| !line.starts_with('#'));
+        lines.map(|line| line.split('|').collect::<Vec<_>>().try_into().unwrap())
+    }
+
+    /// The place, text and example of each row that has not been checked yet.
+    pub(super) struct Table(BTreeMap<&'static str, [&'static str; 3]>);
+
+    impl Table {
+        pub(super) fn check<const VALUES: usize>(&mut self, name: &str, phrase: Phrase<VALUES>) {
+            let [place, text, example] =
+                self.0.remove(name).unwrap_or_else(|| panic!("add {name} to phrases.txt"));
+            assert_eq!((&*format!("{:?}", phrase.place), phrase.text), (place, text), "{name}");
+            assert_eq!(text.matches('*').count(), VALUES, "{name}");
+            let written = phrase.with([&7 as &dyn fmt::Display; VALUES]);
+            assert_eq!(written, text.replace('*', "7"));
+            assert!(phrase.is_in(example) && phrase.is_in(&written), "{name}");
+            assert!(!phrase.is_in(&written[..written.len() - 1]), "{name}");
+            let may_follow = place != "Start" || text.starts_with('*');
+            assert_eq!(phrase.is_in(&format!("~{written}")), may_follow, "{name}");
+            assert_eq!(phrase.is_in(&format!("{written}~")), place != "End", "{name}");
+        }
+    }
+
+    #[test]
+    fn phrases_are_those_of_the_table() {
+        let own = rows().filter(|[_, users, ..]| users.split(' ').any(|user| user == "rust"));
+        let mut table = Table(own.map(|[name, _, rest @ ..]| (name, rest)).collect());
+        check_each(&mut table);
+        assert!(table.0.is_empty(), "{:?}", table.0.keys());
+    }
+
+    #[test]
+    fn only_the_five_declines_are_declined() {
+        let declined = rows().filter(|[_, users, _, _, example]| {
+            assert_eq!(is_declined(example), users.ends_with("declined"), "{example}");
+            is_declined(example)
+        });
+        assert_eq!(declined.count(), 5);
+    }
+
+    #[test]
+    fn values_are_read_back() {
+        assert_eq!(failed_step(&STEP_FAILED.with([&"\"a b\""])), Some("a b"));
+        assert_eq!(key_holder(&format!("job 7f{KEY_TAKEN}: wait")), Some("7f"));
+        assert!(names_old_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7f"));
+        assert!(!names_old_prerequisite(&OLD_PREREQUISITE.with([&"7f"]), "7"));
+        assert!(ends_with_code(&format!("{EXITED_WITH}13"), 13));
+        assert!(!ends_with_code(&format!("{EXITED_WITH}13"), 3));
+        assert_eq!(interruption_reason(&format!("{GIVEN_BACK}: why")), Some("why"));
+        assert_eq!(interruption_reason(GIVEN_BACK.text), None);
+    }
+
+    #[test]
+    fn composed_errors_match_their_patterns() {
+        for fate in [WAS_LOST, WAS_RESTARTED, RETURNED_WITHOUT_ATTEMPT] {
+            assert!(LOSS_ERRORS.include(&format!("{WORKER}w {fate}")));
+        }
+        for end in [KILLED_BY, EXITED_WITH] {
+            assert!(MEMORY_ERRORS.include(&format!("{end}9{PROBABLY_OUT_OF_MEMORY}")));
+        }
+        assert!(INTERRUPTION_ERRORS.include(&INTERRUPTED.with([&"once", &"none is"])));
+        for error in [
+            BATCH_FAILED.with([&1, &2]),
+            ELEMENTS_FAILED.with([&"1 failed", &2]),
+            ELEMENTS_FAILED.with([&"1 cancelled", &2]),
+            ELEMENTS_MISSING.with([&1, &2]),
+        ] {
+            assert!(PREREQUISITE_ERRORS.include(&error), "{error}");
+        }
+    }
+
+    #[test]
+    fn every_pattern_has_a_stored_example() {
+        let examples = include_str!("../tests/support/causes.txt");
+        let all = [
+            MEMORY_ERRORS,
+            TIMEOUT_ERRORS,
+            SIGNAL_ERRORS,
+            START_ERRORS,
+            LOSS_ERRORS,
+            INTERRUPTION_ERRORS,
+            EXPIRY_ERRORS,
+            PREREQUISITE_ERRORS,
+            CANCEL_ERRORS,
+        ];
+        for pattern in all.iter().flat_map(|errors| errors.0) {
+            let is_found = |line| skip_each(line, pattern.split('*')).is_some();
+            assert!(examples.lines().any(is_found), "{pattern}");
+        }
+    }
+}
