@@ -176,8 +176,8 @@ impl fmt::Display for What {
             Self::LeaderAlone { leave, reach, for_ms } => {
                 let what = match (leave, reach) {
                     (true, true) => "is alone",
-                    (true, false) => "hears and is not heard",
-                    (false, _) => "is heard and hears nothing",
+                    (true, false) => "receives messages but cannot send any",
+                    (false, _) => "sends messages but cannot receive any",
                 };
                 write!(f, "the leader {what}, for {for_ms} ms")
             }
@@ -185,21 +185,21 @@ impl fmt::Display for What {
                 write!(f, "{percent} % of all messages are lost, for {for_ms} ms")
             }
             Self::Repeat { percent, for_ms } => {
-                write!(f, "{percent} % of all messages come twice, for {for_ms} ms")
+                write!(f, "{percent} % of all messages are duplicated, for {for_ms} ms")
             }
             Self::Delay { ms, for_ms } => {
                 write!(f, "messages take up to {ms} ms, for {for_ms} ms")
             }
             Self::BreakTransfers { percent, for_ms } => {
-                write!(f, "{percent} % of the chunks of snapshots go astray, for {for_ms} ms")
+                write!(f, "{percent} % of snapshot chunks have a wrong offset, for {for_ms} ms")
             }
-            Self::Pause { who, for_ms } => write!(f, "{who} stands still for {for_ms} ms"),
+            Self::Pause { who, for_ms } => write!(f, "{who} is paused for {for_ms} ms"),
             Self::Asleep { for_ms, isolated_ms } => write!(
                 f,
-                "the leader stands still for {for_ms} ms, and is alone until {isolated_ms} ms after"
+                "the leader is paused for {for_ms} ms, and isolated until {isolated_ms} ms later"
             ),
             Self::Starve { who, every_ms, for_ms } => {
-                write!(f, "{who} gets a core every {every_ms} ms only, for {for_ms} ms")
+                write!(f, "{who} runs only every {every_ms} ms, for {for_ms} ms")
             }
             Self::Jump { who, by_ms } => write!(f, "the clock of {who} jumps by {by_ms} ms"),
             Self::SlowDisk { who, sync_ms, for_ms } => {
@@ -230,7 +230,7 @@ impl fmt::Display for What {
                 )
             }
             Self::Program { node, is_older } => {
-                let which = if *is_older { "the older program again" } else { "the newer program" };
+                let which = if *is_older { "the older version again" } else { "the newer version" };
                 write!(f, "node {node} gets {which}")
             }
             Self::Members { task, .. } => f.write_str(match task {
@@ -240,12 +240,12 @@ impl fmt::Display for What {
                 OperatorTask::ReplaceRunning => "a node is cut off, and replaced while it runs",
                 OperatorTask::BringBack => "a disk that was lost comes back",
             }),
-            Self::Worker { .. } => f.write_str("a worker dies or stands still"),
+            Self::Worker { .. } => f.write_str("a worker dies or is paused"),
             Self::Disconnect { for_ms, .. } => {
                 write!(f, "a worker is disconnected for {for_ms} ms")
             }
-            Self::Guard { .. } => f.write_str("a guard dies or stands still"),
-            Self::Stop { who, signals_all: false } => write!(f, "{who} is stopped gently"),
+            Self::Guard { .. } => f.write_str("a guard dies or is paused"),
+            Self::Stop { who, signals_all: false } => write!(f, "{who} is stopped gracefully"),
             Self::Stop { who, .. } => write!(f, "all processes of {who} get SIGTERM"),
         }
     }

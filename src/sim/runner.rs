@@ -148,5 +148,5 @@ fn kind(broken: &Broken) -> String {
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or(panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("without a word")
+    text.or(panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

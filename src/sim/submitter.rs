@@ -63,7 +63,7 @@ impl Submitter {
         self.in_flight.insert(self.sent, now);
         let job = NewJob {
             id: JobId::new(Millis(now), rng.u128(..)),
-            queue: QueueName::new(QUEUE).expect("letters are a name"),
+            queue: QueueName::new(QUEUE).expect("the name is valid"),
             body: Body::Command(vec!["true".into(), "x".repeat(job_bytes)]),
             options: Options::shared(Options { ttl_ms: Some(TTL_MS), ..Options::default() }),
         };

@@ -482,7 +482,7 @@ impl World {
             EventKind::HandOver(node) => self.hand_over(node),
             EventKind::Exit { node, life } => {
                 if self.alive(node, life).is_some() {
-                    self.stop(node, "it was told to");
+                    self.stop(node, "it was asked to stop");
                 }
                 Ok(())
             }
@@ -619,18 +619,24 @@ impl World {
         if let Some(why) = self.unsettled() {
             if self.now - healed_at.max(self.detached_at) > FAULT_FREE_MS_MAX {
                 let (state, jobs) = (self.describe(), self.describe_unfinished());
-                return Err(format!("healed for {since} ms, and {why}\n{state}{jobs}"));
+                return Err(format!(
+                    "{why}, {since} ms after the last fault ended; expected the cluster to \
+                     settle\n{state}{jobs}"
+                ));
             }
             if since > LEADER_MS_MAX && self.leader().is_none() {
                 let state = self.describe();
-                return Err(format!("healed for {since} ms, and there is no leader\n{state}"));
+                return Err(format!(
+                    "there is no leader {since} ms after the last fault ended; expected one \
+                     within {LEADER_MS_MAX} ms\n{state}"
+                ));
             }
             self.later(SETTLE_MS, EventKind::Settle);
             return Ok(true);
         }
         let whole = self.nodes.iter().find_map(|node| node.replica.as_ref());
         let Some(machine) = whole.map(|replica| replica.machine().clone()) else {
-            return Err("there is no node".into());
+            return Err("no node is running at the end of the round; expected at least one".into());
         };
         self.actors.end_round(&mut self.checks);
         self.checks
@@ -649,7 +655,7 @@ impl World {
         if !self.actors.is_idle()
             || self.access.as_ref().is_some_and(|it| !it.user.calling.is_empty())
         {
-            return Some("a client still waits for an answer".into());
+            return Some("a client is still waiting for a response".into());
         }
         let commit = self.oracle.commit_index();
         let mut digests = BTreeMap::new();
@@ -661,24 +667,25 @@ impl World {
                 }
             };
             if replica.raft().is_healing() {
-                return Some(format!("node {} heals still", node.id));
+                return Some(format!("node {} is still healing", node.id));
             }
             let machine = replica.machine();
             let counts = machine.counts();
             if counts.pending + counts.running > 0 {
                 let open = counts.pending + counts.running;
-                return Some(format!("node {} has {open} jobs that have not ended", node.id));
+                return Some(format!("node {} has {open} unfinished jobs", node.id));
             }
             let (applied, last) = (machine.applied_index(), replica.raft().last_index());
             if applied != commit || last != commit {
                 return Some(format!(
-                    "node {} stands at {applied} of {last}, not {commit}",
+                    "node {} has applied {applied} of {last} entries while the commit index is \
+                     {commit}",
                     node.id
                 ));
             }
             digests.insert(machine.digest().0, node.id);
         }
-        (digests.len() > 1).then(|| format!("they do not agree: {digests:?}"))
+        (digests.len() > 1).then(|| format!("the nodes have different digests: {digests:?}"))
     }
 
     /// Explains the leader's first few unfinished jobs, one per line.
@@ -700,7 +707,7 @@ impl World {
         let line = |node: &Node| match (&node.replica, &node.out) {
             (Some(replica), _) => {
                 let raft = replica.raft();
-                let healing = if raft.is_healing() { " that heals" } else { "" };
+                let healing = if raft.is_healing() { " (healing)" } else { "" };
                 let voters = NodeId::list(raft.configuration().voters.iter().map(|voter| voter.id));
                 let of = if self.has_operator() {
                     format!(" (id {}; voters {voters})", node.name)
@@ -720,8 +727,7 @@ impl World {
             }
             (None, Some(why)) => format!("  node {}: out: {why}\n", node.id),
             (None, None) => {
-                let damage =
-                    node.damage.as_deref().unwrap_or("as far as it knows nothing is damaged");
+                let damage = node.damage.as_deref().unwrap_or("no known damage");
                 format!("  node {}: down; {damage}\n", node.id)
             }
         };

@@ -201,7 +201,12 @@ impl<T: Clone> Calling<T> {
                 }
                 Step::Reach(addrs) => {
                     let Some((addr, node)) = reach(cluster, &addrs, now, up) else {
-                        flight.call.unreached(cluster, "nobody is there".into(), false, now);
+                        flight.call.unreached(
+                            cluster,
+                            "the node is not running".into(),
+                            false,
+                            now,
+                        );
                         continue;
                     };
                     let Reached::Send { until } = flight.call.reached(cluster, &addr, now) else {

@@ -37,7 +37,7 @@ pub fn is_of_cron(queue: &QueueName) -> bool {
 }
 
 fn name(which: bool) -> CronName {
-    CronName::new(if which { "x" } else { "y" }).expect("a letter is a name")
+    CronName::new(if which { "x" } else { "y" }).expect("the name is valid")
 }
 
 /// Generates a cron request.
@@ -72,7 +72,7 @@ fn new_cron(name: CronName, rng: &mut Rng) -> NewCron {
         spec: format!("@every {PERIOD_MS}ms"),
         tz: "UTC".into(),
         missed,
-        queue: QueueName::new(QUEUE).expect("letters are a name"),
+        queue: QueueName::new(QUEUE).expect("the name is valid"),
         body: Body::Command(vec!["true".into()]),
         options: Options::shared(options),
     }
@@ -110,34 +110,46 @@ impl CronWatch {
         now: Millis,
     ) -> Result<(), Violation> {
         let slot = fire.slot_ms;
-        let fail = |what: &str| Err(format!("cron {}: slot {slot} {what}, at {now}", fire.name));
+        let fail = |what: &str| Err(format!("cron {} at {now}: slot {slot} {what}", fire.name));
         let is_late = now.since(slot) >= ON_TIME_MS;
         match fired {
             Fired::Stale => return Ok(()),
-            Fired::Skipped if !is_late => return fail("was on time and is left out"),
+            Fired::Skipped if !is_late => {
+                return fail(
+                    "was skipped while on time; expected only overdue slots to be skipped",
+                );
+            }
             Fired::Submitted(_) | Fired::Refused | Fired::Skipped => {}
         }
         let former = self.newest.insert((fire.name.clone(), fire.created), slot);
-        if former.is_some_and(|former| former >= slot) {
-            return fail("was fired before, or one after it");
+        if let Some(former) = former.filter(|former| *former >= slot) {
+            return fail(&format!("fired out of order; expected a slot after {former}"));
         }
         if slot > now {
-            return fail("has not come yet");
+            return fail("fired early; expected it to fire at or after its time");
         }
         let next = fire.next_ms.unwrap_or_default();
         if next < Millis(slot.0 + PERIOD_MS) || !next.since(slot).is_multiple_of(PERIOD_MS) {
-            return fail(&format!("is followed by {next}"));
+            return fail(&format!(
+                "is followed by {next}; expected a later multiple of {PERIOD_MS} ms"
+            ));
         }
         // A slot may be skipped only if it is overdue. Checking the latest skipped slot is enough.
         let left_out = Millis(next.0 - PERIOD_MS);
         if left_out > slot && now.since(left_out) < ON_TIME_MS {
-            return fail(&format!("has {left_out} left out after it, which was on time"));
+            return fail(&format!(
+                "skipped its successor {left_out} while on time; expected only overdue slots to \
+                 be skipped"
+            ));
         }
         if let Fired::Submitted(job) = fired {
             self.fired += 1;
             let is_own = job.0.first_chunk::<6>() == JobId::new(slot, 0).0.first_chunk::<6>();
             if !is_own || cron.is_none_or(|cron| cron.next_ms != Some(slot)) {
-                return fail(&format!("became job {job}, and was not waited for"));
+                return fail(&format!(
+                    "submitted job {job}; expected the cron's next slot, and a job id with that \
+                     slot's time"
+                ));
             }
         }
         Ok(())
@@ -182,7 +194,8 @@ impl CronPatience {
             let waited = now.saturating_sub(since.max(self.led_since).max(self.responsive_at));
             if leader.is_some() && waited > FIRES_MS_MAX {
                 return Err(format!(
-                    "cron {} waits for slot {next} for {waited} ms, in a world that is well",
+                    "cron {} did not fire slot {next} for {waited} ms in a healthy cluster; \
+                     expected at most {FIRES_MS_MAX} ms",
                     cron.new.name
                 ));
             }
@@ -257,12 +270,12 @@ mod tests {
         let mut twice = CronWatch::default();
         assert_eq!(watch(&mut twice, 100_000, 102_000, submitted(100_000), 100_005), Ok(()));
         let again = watch(&mut twice, 100_000, 102_000, submitted(100_000), 100_005);
-        assert!(again.unwrap_err().contains("fired before"));
-        red(100_000, 102_000, Fired::Skipped, LATE - 1, "was on time and is left out");
-        red(100_000, 102_000, submitted(100_000), 99_999, "has not come yet");
-        red(100_000, 104_000, submitted(100_000), 100_005, "left out after it");
+        assert!(again.unwrap_err().contains("out of order"));
+        red(100_000, 102_000, Fired::Skipped, LATE - 1, "was skipped while on time");
+        red(100_000, 102_000, submitted(100_000), 99_999, "fired early");
+        red(100_000, 104_000, submitted(100_000), 100_005, "skipped its successor");
         red(100_000, 101_000, submitted(100_000), 100_005, "is followed by");
-        red(100_000, 108_000, Fired::Skipped, LATE + 100, "left out after it");
-        red(100_000, 102_000, submitted(100_001), 100_005, "was not waited for");
+        red(100_000, 108_000, Fired::Skipped, LATE + 100, "skipped its successor");
+        red(100_000, 102_000, submitted(100_001), 100_005, "expected the cron's next slot");
     }
 }

@@ -262,14 +262,16 @@ impl TokenUser {
             Purpose::Revoke => coverage.revocations += u64::from(is_ok),
             Purpose::WriteOutOfScope if is_ok => {
                 return Err(format!(
-                    "token {} submitted a job that depends on a job outside of its queues",
+                    "token {} submitted a job that depends on a job outside its queues; expected \
+                     a rejection",
                     self.token
                 ));
             }
             Purpose::Write | Purpose::WriteOutOfScope if code == Some(Code::Unauthenticated) => {
                 if matches!(self.phase, Phase::Valid { .. }) {
                     return Err(format!(
-                        "node {} rejected token {} before its revocation",
+                        "node {} rejected token {} before its revocation; expected it to accept \
+                         the token",
                         NodeId::list(done.answered_by),
                         self.token
                     ));

@@ -149,7 +149,11 @@ impl Watcher {
                         (self.watch.after, self.watch.oldest) = (None, true);
                     }
                 }
-                Ok(_) => return Err("a watch was answered with something else".into()),
+                Ok(other) => {
+                    return Err(format!(
+                        "a watch received the response {other:?}; expected events or a refusal"
+                    ));
+                }
             }
         }
         Ok(())
@@ -160,13 +164,16 @@ impl Watcher {
         let Watched { events, next } = watched;
         if let Some(after) = self.watch.after {
             if *next < after {
-                return Err(format!("a watch went back from {after} to {next}"));
+                return Err(format!(
+                    "a watch went back from position {after} to {next}; expected it to advance"
+                ));
             }
             if let Some(expected) = history.between(&self.watch, after, *next)
                 && expected != *events
             {
                 return Err(format!(
-                    "a watch from {after} to {next} tells {} changes, and there are {}: {events:?} in place of {expected:?}",
+                    "a watch from {after} to {next} returned {} events; expected {}: got \
+                     {events:?}, expected {expected:?}",
                     events.len(),
                     expected.len()
                 ));

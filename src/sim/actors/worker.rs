@@ -136,7 +136,7 @@ impl Worker {
     #[must_use]
     pub fn new(number: u64, seed: u64, nodes: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let queue = |name| QueueName::new(name).expect("a plain name");
+        let queue = |name| QueueName::new(name).expect("the name is valid");
         let serves = match number % 3 {
             0 => Serves::Commands,
             1 => Serves::Payloads(vec![queue("a"), queue("b")]),
@@ -257,7 +257,8 @@ impl Worker {
     /// so a delayed `worker forget` cannot end the attempts of a live process.
     pub(super) fn replace_host(&mut self, now: u64) {
         if self.home.is_none() {
-            let name = WorkerId::new(&format!("sim-{}-{now}", self.number)).expect("a plain name");
+            let name =
+                WorkerId::new(&format!("sim-{}-{now}", self.number)).expect("the name is valid");
             let former = std::mem::replace(&mut self.profile.worker, name);
             self.replaced = Some((now + self.rng.u64(FORGET_AFTER_MS), former));
         }
@@ -425,7 +426,12 @@ impl Worker {
     /// Checks its running attempts. The attempts in `started` have just started.
     pub fn hold(&self, started: &[Fence], holders: &mut Holders) -> Result<(), Violation> {
         if u32::try_from(self.running.len()).is_ok_and(|count| count > self.profile.slots) {
-            return Err(format!("{} runs more jobs than it has slots", self.profile.worker));
+            return Err(format!(
+                "worker {} is running {} jobs; expected at most its {} slots",
+                self.profile.worker,
+                self.running.len(),
+                self.profile.slots
+            ));
         }
         let mut attended = self.running.iter().filter(|(.., is_attended)| *is_attended);
         attended.try_for_each(|(job, fence, _)| match started.contains(fence) {
@@ -669,7 +675,8 @@ impl Worker {
                     && !self.leaves
                 {
                     return Err(format!(
-                        "{} is told that its start is over {} ms after it sent what was acknowledged last",
+                        "worker {} was told that its incarnation had expired {} ms after it sent \
+                         its last acknowledged request; expected a lease of {lease:?}",
                         self.profile.worker,
                         now - at
                     ));
@@ -780,7 +787,7 @@ fn outcome(no: &Refusal, repeated: bool) -> Outcome {
 
 #[must_use]
 pub fn name(number: u64) -> WorkerId {
-    WorkerId::new(&format!("sim-{number}")).expect("a plain name")
+    WorkerId::new(&format!("sim-{number}")).expect("the name is valid")
 }
 
 fn new_secret(rng: &mut Rng) -> ProcessSecret {

@@ -151,7 +151,11 @@ impl Process {
                     Order::Call { ask, request, timeout } => calls.push((ask, request, timeout)),
                     Order::Start(job) => {
                         if lingering.values().any(|(other, _)| *other == job.id) {
-                            return Err(format!("starts job {} beside its own handler", job.id));
+                            return Err(format!(
+                                "started job {} while its earlier handler was running; expected \
+                                 it to wait for that handler",
+                                job.id
+                            ));
                         }
                         let others = handlers.values().map(|(_, ends)| ends.saturating_sub(now));
                         let takes = behaviour.takes(job.details.lease_ms.is_some(), others, rng);
@@ -296,7 +300,12 @@ impl Commands {
                         self.guard = Some(Guard::new(behaviour, rng.fork()));
                         inputs.push(Input::GuardStarted);
                     }
-                    (action, _) => return Err(format!("is wrong about its guard: {action:?}")),
+                    (action, _) => {
+                        return Err(format!(
+                            "requested {action:?}; expected an action that is valid in the \
+                             guard's current state"
+                        ));
+                    }
                 }
             }
             self.read_guard(inputs, now);

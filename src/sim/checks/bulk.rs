@@ -59,7 +59,8 @@ impl BulkStep {
                 && let Some(other) = self.jobs().find(|other| queue(other) == queue(job))
             {
                 return Err(format!(
-                    "job {job} starts before a bulk operation has changed {other}"
+                    "job {job} started before a bulk operation changed job {other}; expected its \
+                     queue to wait for the operation"
                 ));
             }
         }
@@ -88,8 +89,8 @@ fn compare(
         let (found, expected) = (state(&stepwise), state(&at_once));
         if found != expected {
             return Err(format!(
-                "the bulk operation {action:?} leaves job {id} as {found:?}, but one entry leaves \
-                 it as {expected:?}"
+                "the bulk operation {action:?} left job {id} as {found:?}; expected {expected:?}, \
+                 as if it were one entry"
             ));
         }
     }

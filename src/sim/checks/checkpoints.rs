@@ -122,8 +122,8 @@ impl CheckpointWatch {
             machine.job(*job).map(|job| job.sequence).filter(|_| running == Some(*fence))
         else {
             return Err(format!(
-                "an attempt that is not running writes a checkpoint: {name} of job {job}, with \
-                 fence {fence}"
+                "checkpoint {name} of job {job} was written with fence {fence}; expected only the \
+                 running attempt ({running:?}) to write"
             ));
         };
         if write.operation == Operation::ClaimStep {
@@ -133,9 +133,15 @@ impl CheckpointWatch {
         let former = self.jobs.entry(sequence).or_default().insert(name.to_string(), new.clone());
         if former.is_some_and(|former| former != new && former.1 >= new.1) {
             return Err(match write.operation {
-                Operation::SaveCursor => format!("a cursor returns to an earlier save: job {job}"),
+                Operation::SaveCursor => format!(
+                    "cursor {name} of job {job} went back to version {version}; expected a later \
+                     version than the saved one"
+                ),
                 Operation::SaveStep | Operation::ClaimStep => {
-                    format!("a saved step changes: {name} of job {job}")
+                    format!(
+                        "saved step {name} of job {job} changed; expected it to keep its first \
+                         value"
+                    )
                 }
             });
         }
@@ -155,7 +161,8 @@ impl CheckpointWatch {
         let expected = self.jobs.get(&job.sequence).unwrap_or(&none);
         if stored != *expected {
             return Err(format!(
-                "a job's checkpoints differ from what was saved: job {id} has {:?}, not {:?}",
+                "the checkpoints of job {id} differ in names or values: it has {:?}; expected the \
+                 saved {:?}",
                 stored.keys(),
                 expected.keys()
             ));
@@ -167,7 +174,10 @@ impl CheckpointWatch {
         match event {
             StepEvent::Executed(fence, name) => {
                 if self.inherited.get(&fence).is_some_and(|names| names.contains(&name)) {
-                    return Err(format!("a saved step runs again: {name}, under fence {fence}"));
+                    return Err(format!(
+                        "saved step {name} ran again under fence {fence}; expected it to be \
+                         skipped"
+                    ));
                 }
             }
             StepEvent::Acknowledged(CheckpointWrite {
@@ -176,7 +186,8 @@ impl CheckpointWatch {
                 let written = self.written.get(&(fence, name.to_string(), version));
                 if fence >= self.checked_from && written != Some(&value) {
                     return Err(format!(
-                        "an acknowledged checkpoint is not in the log: {name} of job {job}"
+                        "checkpoint {name} of job {job} was acknowledged under fence {fence}; \
+                         expected {value:?} in the log, found {written:?}"
                     ));
                 }
             }

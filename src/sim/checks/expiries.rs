@@ -42,7 +42,8 @@ impl ExpiryWatch {
         let mut ends = self.0.get(&leader).into_iter().flat_map(|(_, ends)| ends);
         match ends.find(|(_, end)| stable_since.max(**end) + DELAY_MS_MAX < now) {
             Some(((job, _), end)) => Err(format!(
-                "a lease does not expire: that of job {job} ended {} ms ago",
+                "the lease of job {job} ended {} ms ago and is still held; expected the leader to \
+                 expire it within {DELAY_MS_MAX} ms",
                 now - end
             )),
             None => Ok(()),

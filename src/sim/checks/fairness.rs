@@ -66,7 +66,10 @@ impl FairnessWatch {
             let is_other_line =
                 is_same_priority && waiting.group().is_some() && waiting.lane() != started.lane();
             return match waiting.place() < started.place() && !is_other_line {
-                true => Err(format!("job {} waited longer", waiting.id)),
+                true => Err(format!(
+                    "job {} waited longer, so it was expected to start first",
+                    waiting.id
+                )),
                 false => Ok(()),
             };
         }
@@ -88,9 +91,11 @@ impl FairnessWatch {
             entries.push(index);
         }
         match entries.len() > PASSES_MAX {
-            true => {
-                Err(format!("job {} gets no turn while {rival:?} gets {entries:?}", waiting.id))
-            }
+            true => Err(format!(
+                "job {} got no turn while {rival:?} was served in entries {entries:?}; expected a \
+                 turn after at most {PASSES_MAX} entries",
+                waiting.id
+            )),
             false => Ok(()),
         }
     }

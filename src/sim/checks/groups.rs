@@ -113,14 +113,17 @@ impl GroupWatch {
     fn failed(&mut self, machine: &Machine, before: &Job, next: NextStep) -> Result<(), Violation> {
         let (id, after) = (before.id, machine.job(before.id));
         if next == NextStep::Final && after.is_some_and(|job| job.status != Status::Failed) {
-            return Err(format!("job {id} is retried after a final failure"));
+            return Err(format!("job {id} was retried after a final failure; expected it to fail"));
         }
         let Some(delay_ms) = next.retry_after_ms() else { return Ok(()) };
         let is_free = |job: &Arc<Job>| {
             job.status == Status::Pending && job.attempts_used() == before.attempts_used()
         };
         if !after.is_some_and(is_free) {
-            return Err(format!("job {id} asked for a later retry, and lost an attempt"));
+            return Err(format!(
+                "job {id} asked for a delay of {delay_ms} ms; expected it to be pending without \
+                 using up an attempt, but it is not"
+            ));
         }
         let until = Millis(machine.now().0 + delay_ms);
         self.not_before.insert(id, until);
@@ -142,13 +145,21 @@ impl GroupWatch {
             let Event::Assigned { job, .. } = event else { continue };
             let Some(job) = machine.job(*job) else { continue };
             if self.not_before.remove(&job.id).is_some_and(|at| at > machine.now()) {
-                return Err(format!("job {} is retried before the time it asked for", job.id));
+                return Err(format!(
+                    "job {} was retried early; expected it to wait for the delay that it \
+                     requested",
+                    job.id
+                ));
             }
             self.check_key(machine, job)?;
             if let Some(key) = key_of(job) {
                 let started = self.check_group(machine, job, &key, order);
-                started
-                    .map_err(|why| format!("job {} starts, and group '{}' {why}", job.id, key.1))?;
+                started.map_err(|why| {
+                    format!(
+                        "job {} started; expected it to wait, because group '{}' {why}",
+                        job.id, key.1
+                    )
+                })?;
             }
         }
         Ok(())
@@ -167,7 +178,10 @@ impl GroupWatch {
         let Some(own) = key(job) else { return Ok(()) };
         let mut running = self.others(machine, job).filter(|it| it.status == Status::Running);
         running.find(|other| key(other).as_ref() == Some(&own)).map_or(Ok(()), |other| {
-            Err(format!("the jobs {} and {} run at once with the key '{own}'", other.id, job.id))
+            Err(format!(
+                "jobs {} and {} are both running with unique key '{own}'; expected at most one",
+                other.id, job.id
+            ))
         })
     }
 

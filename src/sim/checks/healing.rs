@@ -49,7 +49,10 @@ impl Questions {
                 let (token, found, goals) = (*token, BTreeMap::new(), Vec::new());
                 let asked = Question { token, committed, found, goals };
                 if self.0.entry(from).or_insert(asked).token != token {
-                    return Err(format!("node {from} heals and asks a second question"));
+                    return Err(format!(
+                        "healing node {from} sent ReadIndex with a second token, {token}; \
+                         expected it to keep its first token"
+                    ));
                 }
                 Ok(())
             }
@@ -59,8 +62,8 @@ impl Questions {
                 let made_anew = asked.found.get(&(from, *term)).is_some_and(|found| index > found);
                 if !made_anew || *index > committed.0 {
                     return Err(format!(
-                        "node {from} tells node {to}, which heals, that {index} is enough: no entry made after the \
-                         question is committed"
+                        "node {from} gave healing node {to} the target index {index}; expected a \
+                         committed entry that was appended after the request"
                     ));
                 }
                 asked.goals.push(Goal { term: *term, index: *index });
@@ -97,11 +100,15 @@ impl Questions {
     /// Checks a node whose healing mark has just been removed from its disk.
     pub(in crate::sim) fn healed(&mut self, node: NodeId, disk: &Durable) -> Result<(), Violation> {
         let Some(Question { committed: (index, term), goals, .. }) = self.0.remove(&node) else {
-            return Err(format!("node {node} counts as whole, and asked nobody"));
+            return Err(format!(
+                "node {node} finished healing without a ReadIndex request; expected it to ask a \
+                 leader for a target index"
+            ));
         };
         if !disk.holds(index, term) {
             return Err(format!(
-                "node {node} counts as whole without entry {index} of term {term}, which was committed before it asked"
+                "node {node} finished healing without entry {index} of term {term}; expected \
+                 every entry that was committed before its request"
             ));
         }
         let reach = disk.last.max(disk.snapshot);
@@ -116,7 +123,8 @@ impl Questions {
             return Ok(());
         }
         Err(format!(
-            "node {node} counts as whole with {:?} and a log up to {reach}, and was told {goals:?}",
+            "node {node} finished healing with {:?} and a log up to {reach}; expected it to reach \
+             one of {goals:?}",
             disk.hard
         ))
     }
@@ -136,15 +144,18 @@ pub(super) fn check_healing_message(
         | Message::ReadIndexReply { index: None, .. } => return Ok(()),
         // This pre-vote only probes for intact nodes, and is never granted.
         Message::PreVote { term: Term(0), .. } => return Ok(()),
-        Message::PreVote { .. } | Message::Vote { .. } => "stands for election",
-        Message::PreVoteReply { .. } | Message::VoteReply { .. } => "votes",
-        Message::AppendReply { healing: None, .. } => "acknowledges as if it counted",
+        Message::PreVote { .. } | Message::Vote { .. } => "campaigned",
+        Message::PreVoteReply { .. } | Message::VoteReply { .. } => "voted",
+        Message::AppendReply { healing: None, .. } => "acknowledged entries as a full member",
         Message::AppendEntries { .. }
         | Message::InstallSnapshot { .. }
         | Message::TimeoutNow { .. }
-        | Message::ReadIndexReply { index: Some(_), .. } => "leads",
+        | Message::ReadIndexReply { index: Some(_), .. } => "acted as leader",
     };
-    Err(format!("node {from} heals and {what}: {message:?} to node {to}"))
+    Err(format!(
+        "healing node {from} {what}; expected it to stay out of quorums, but it sent {message:?} \
+         to node {to}"
+    ))
 }
 
 #[cfg(test)]

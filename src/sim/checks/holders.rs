@@ -26,7 +26,8 @@ impl Holders {
     pub fn begin(&mut self, worker: u64, job: JobId, fence: Fence) -> Result<(), Violation> {
         if !self.begun.insert(fence) {
             return Err(format!(
-                "fence {fence} is begun twice, now by worker {worker} with job {job}"
+                "fence {fence} was started twice, now by worker {worker} for job {job}; expected \
+                 one start per fence"
             ));
         }
         self.started_total += 1;
@@ -41,7 +42,8 @@ impl Holders {
             !is_workflow(job) || self.exclusive_from.is_some_and(|from| held.min(fence) >= from);
         if is_exclusive && (holder, held) != (worker, fence) {
             return Err(format!(
-                "two workers run job {job}: {holder} under fence {held}, {worker} under fence {fence}"
+                "two workers are running job {job}: {holder} under fence {held}, and {worker} \
+                 under fence {fence}; expected at most one"
             ));
         }
         Ok(())

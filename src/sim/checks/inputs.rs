@@ -46,12 +46,18 @@ impl InputWatch {
             // A job can expire and be retried in one entry, but retention runs only after both.
             if now.sequence == before.sequence && !matches!(command, Command::PurgeJob(_)) {
                 if now.purged_inputs > before.purged_inputs {
-                    return Err(format!("an input of job {id} was purged while the job needed it"));
+                    return Err(format!(
+                        "an input of unfinished job {id} was purged; expected retention to keep \
+                         it"
+                    ));
                 }
                 if now.purged_elements > before.purged_elements
                     && machine.level() >= Level::ELEMENTS
                 {
-                    return Err(format!("an element was purged while job {id} needed its array"));
+                    return Err(format!(
+                        "an element of an array that unfinished job {id} reads was purged; \
+                         expected retention to keep it"
+                    ));
                 }
             }
             self.0.insert(id, now);

@@ -109,8 +109,8 @@ impl LeaseWatch {
                 let granted_ms = self.granted.get(&fence).copied().unwrap_or(LEASE_MS_MIN);
                 if lease_ms > granted_ms && fence >= self.checked_from {
                     return Err(format!(
-                        "a worker is given an uncommitted lease: fence {fence} has {granted_ms} ms, \
-                         not {lease_ms} ms"
+                        "a worker was given a lease of {lease_ms} ms for fence {fence}; expected \
+                         at most the committed {granted_ms} ms"
                     ));
                 }
             }
@@ -119,7 +119,8 @@ impl LeaseWatch {
                 self.counts.started_at_most_once += 1;
                 if let Some(first) = self.used_permits.insert(permit, fence) {
                     return Err(format!(
-                        "an at-most-once job starts twice: job {}, with fences {first} and {fence}",
+                        "at-most-once job {} started twice, with fences {first} and {fence}; \
+                         expected one start",
                         permit.job
                     ));
                 }
@@ -183,7 +184,8 @@ impl LeaseWatch {
             let is_withdrawn = machine.stopping().get(job).is_some_and(|it| it.fence == fence);
             if !is_withdrawn && !has_result(command, fence) {
                 return Err(format!(
-                    "an attempt is lost within its lease: job {job}, fence {fence}, by {command:?}"
+                    "job {job} lost its attempt with fence {fence} within the lease; expected it \
+                     to keep running after {command:?}"
                 ));
             }
         }
@@ -201,7 +203,10 @@ impl LeaseWatch {
         let LeasedAttempt { job, fence, lease_ms, .. } = *after;
         let former_ms = before.map_or(LEASE_MS_MIN, |it| it.lease_ms);
         if lease_ms < former_ms || lease_ms == LEASE_MS_MIN {
-            return Err(format!("job {job} has a lease of {lease_ms} ms, after {former_ms} ms"));
+            return Err(format!(
+                "the lease of job {job} changed from {former_ms} to {lease_ms} ms; expected it \
+                 never to shrink, and to exceed {LEASE_MS_MIN} ms"
+            ));
         }
         if lease_ms > former_ms {
             check_length(machine, after)?;
@@ -253,7 +258,10 @@ fn check_length(machine: &Machine, attempt: &LeasedAttempt) -> Result<(), Violat
     };
     match is_allowed {
         true => Ok(()),
-        false => Err(format!("a lease is too long: {attempt:?} after {age_ms} ms")),
+        false => Err(format!(
+            "a lease is too long at an age of {age_ms} ms; expected the job's fixed lease, or at \
+             most that age: {attempt:?}"
+        )),
     }
 }
 
@@ -266,8 +274,8 @@ fn check_ordinary_attempts(machine: &Machine) -> Result<(), Violation> {
     match machine.counts().running {
         running if running == (attached + detached) as u64 => Ok(()),
         running => Err(format!(
-            "an ordinary attempt outlives its worker: {running} jobs are running, but only \
-             {attached} have a worker and {detached} are detached"
+            "an attempt outlived its worker: {running} jobs are running; expected only the \
+             {attached} with a live worker and the {detached} detached ones"
         )),
     }
 }

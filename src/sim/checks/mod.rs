@@ -74,7 +74,8 @@ impl Checks {
         for (job, fence) in self.reference.take_ended_leases() {
             if let Some(worker) = self.holders.holder_of(job, fence) {
                 return Err(format!(
-                    "a lease ends while its attempt runs: job {job}, fence {fence}, worker {worker}"
+                    "the lease of job {job} with fence {fence} expired while worker {worker} was \
+                     running it; expected the worker to stop it first"
                 ));
             }
         }
@@ -138,7 +139,11 @@ impl Checks {
         let whole = End { jobs: &end, may_forget, must_be_over: true, tells_assignments: true };
         rules::check(&records, whole)?;
         if machine.recount() != machine.digest() {
-            return Err("the digest is not that of the jobs".into());
+            return Err(format!(
+                "the state machine's digest is {:?}; expected {:?}, as recomputed from its jobs",
+                machine.digest(),
+                machine.recount()
+            ));
         }
         self.holders.forget_below(Fence::new(machine.applied_index(), 0));
         let report = RoundReport {

@@ -78,7 +78,8 @@ impl Oracle {
             let sum = sum(entry);
             if *self.entries.entry((entry.index, entry.term)).or_insert(sum) != sum {
                 return Err(format!(
-                    "node {node}: entry {} of term {} is another one than elsewhere",
+                    "node {node} has different content in entry {} of term {}; expected the same \
+                     entry on all nodes",
                     entry.index, entry.term
                 ));
             }
@@ -96,7 +97,8 @@ impl Oracle {
                 .is_some_and(|known| *known != sum(entry))
             {
                 return Err(format!(
-                    "node {node}: entry {} of term {} came back as another one from its disk",
+                    "node {node} read different content from disk for entry {} of term {}; \
+                     expected what was written",
                     entry.index, entry.term
                 ));
             }
@@ -139,7 +141,8 @@ impl Oracle {
             return Ok(());
         }
         Err(format!(
-            "node {from} votes for node {candidate} in term {term}, and voted for node {voted}"
+            "node {from} voted for nodes {voted} and {candidate} in term {term}; expected one \
+             vote per term"
         ))
     }
 
@@ -152,11 +155,14 @@ impl Oracle {
     ) -> Result<(), Violation> {
         let raft = replica.raft();
         if raft.is_healing() && raft.role() != Role::Follower {
-            return Err(format!("node {node} heals and is a {:?}", raft.role()));
+            return Err(format!("healing node {node} is a {:?}; expected a follower", raft.role()));
         }
         let is_marked = durable.get(place(node)).is_some_and(|disk| disk.healing);
         if is_marked && !raft.is_healing() {
-            return Err(format!("node {node} counts as whole, and its disk has the mark still"));
+            return Err(format!(
+                "node {node} finished healing while its disk has the healing mark; expected the \
+                 mark to be removed first"
+            ));
         }
         let mut seen = self.seen.get(&node).copied().unwrap_or_default();
         // A leader commits older entries only through an entry of its own term (Raft paper §5.4.2,
@@ -169,7 +175,8 @@ impl Oracle {
                 Some((led, before)) if led == term => {
                     if last < before {
                         return Err(format!(
-                            "node {node} leads in term {term} and cut its own log from {before} to {last}"
+                            "leader {node} of term {term} truncated its log from {before} to \
+                             {last}; expected a leader only to append"
                         ));
                     }
                 }
@@ -185,12 +192,17 @@ impl Oracle {
             && let Some(of) = raft.term_at(commit).filter(|of| *of != raft.term())
         {
             return Err(format!(
-                "node {node} leads in term {} and counts entry {commit} of term {of} as committed",
+                "leader {node} of term {} advanced its commit index to entry {commit} of term \
+                 {of}; expected an entry of its own term",
                 raft.term()
             ));
         }
         if commit < seen.commit_index {
-            return Err(format!("node {node}: commit went from {} to {commit}", seen.commit_index));
+            return Err(format!(
+                "the commit index of node {node} fell from {} to {commit}; expected it never to \
+                 decrease",
+                seen.commit_index
+            ));
         }
         if commit > seen.commit_index {
             self.commits(node, replica, seen.commit_index, durable)?;
@@ -198,7 +210,9 @@ impl Oracle {
         }
         let applied = replica.machine().applied_index();
         if applied > commit {
-            return Err(format!("node {node} applied {applied}, and only {commit} is committed"));
+            return Err(format!(
+                "node {node} applied entry {applied}; expected at most the commit index, {commit}"
+            ));
         }
         if applied != seen.applied_index {
             self.applied(node, replica, seen.applied_index)?;
@@ -228,7 +242,9 @@ impl Oracle {
         let term = raft.term();
         let leader = *self.leaders.entry(term).or_insert(node);
         if leader != node {
-            return Err(format!("term {term} has two leaders: {leader} and {node}"));
+            return Err(format!(
+                "term {term} has two leaders, nodes {leader} and {node}; expected at most one"
+            ));
         }
         let (index, of) = self.top;
         // A leader of an earlier term may lack entries that a later leader has committed.
@@ -239,7 +255,8 @@ impl Oracle {
             };
             if !has {
                 return Err(format!(
-                    "node {node} leads in term {term} without entry {index} of term {of}, which is committed"
+                    "leader {node} of term {term} lacks entry {index} of term {of}; expected it \
+                     to have every committed entry"
                 ));
             }
         }
@@ -263,7 +280,8 @@ impl Oracle {
             let known = *self.committed.entry(index).or_insert(term);
             if known != term {
                 return Err(format!(
-                    "node {node}: entry {index} of term {term} is committed, and was committed of term {known}"
+                    "node {node} committed entry {index} with term {term}; expected term {known}, \
+                     as committed earlier"
                 ));
             }
         }
@@ -286,8 +304,8 @@ impl Oracle {
             let before = self.leader_configurations.get(&node).map(|(_, known)| known);
             if !is_held(raft.configuration()) && !before.is_some_and(is_held) {
                 return Err(format!(
-                    "node {node}: entry {commit} of term {term} counts as committed, and only {} of {} \
-                     disks have it",
+                    "node {node} committed entry {commit} of term {term} while {} of {} disks had \
+                     it; expected a majority",
                     holders(raft.configuration()),
                     raft.configuration().voters.len()
                 ));
@@ -317,7 +335,10 @@ impl Oracle {
         let taken = if crossed { machine.digests() } else { Vec::new() };
         for (index, digest) in taken.into_iter().chain([newest]) {
             if *self.digests.entry(index).or_insert(digest.0) != digest.0 {
-                return Err(format!("node {node} has another queue at entry {index} than others"));
+                return Err(format!(
+                    "node {node} has digest {digest:?} at entry {index}; expected the same state \
+                     as the other nodes"
+                ));
             }
         }
         keep_last(&mut self.digests, REMEMBERED_MAX);
@@ -348,7 +369,8 @@ pub(in crate::sim) fn may_leave(
     let hard = disk.hard;
     let fail = |what: &str| {
         Err(format!(
-            "node {from} {what}, and its disk has term {}, vote {:?}, entry {}",
+            "node {from} {what}; expected that to be durable first, but its disk has term {}, \
+             vote {:?} and last entry {}",
             hard.term, hard.vote, disk.last
         ))
     };
@@ -362,16 +384,16 @@ pub(in crate::sim) fn may_leave(
     if let Message::AppendReply { outcome: AppendOutcome::Accepted { match_index }, .. } = message
         && *match_index > disk.last.max(disk.snapshot)
     {
-        return fail(&format!("tells that entry {match_index} is durable"));
+        return fail(&format!("acknowledged entry {match_index}"));
     }
     if hard.term < term {
-        return fail(&format!("speaks in term {term}"));
+        return fail(&format!("sent a message in term {term}"));
     }
     if let Some(candidate) = granted(from, to, message)
         && hard.term == term
         && hard.vote != Some(candidate)
     {
-        return fail(&format!("votes for node {candidate} in term {term}"));
+        return fail(&format!("voted for node {candidate} in term {term}"));
     }
     Ok(())
 }

@@ -113,7 +113,10 @@ impl OrderWatch {
                 if let Some(former) = before.rules.filter(|former| former.rate == *rate)
                     && machine.rules(queue).map(next_start_us) != Some(former.next_start_us)
                 {
-                    return Err(format!("setting the same rate again changes queue {queue}"));
+                    return Err(format!(
+                        "setting the same rate again moved the next start of queue {queue}; \
+                         expected no change"
+                    ));
                 }
             }
             _ => {}
@@ -146,7 +149,10 @@ impl OrderWatch {
             }
             let options = job.options();
             if machine.start_of(job).is_some_and(|start| start > machine.now()) {
-                return Err(format!("job {} starts before its time", job.id));
+                return Err(format!(
+                    "job {} started early; expected it to wait for its start time",
+                    job.id
+                ));
             }
             // A member that is older than the callback belongs to a purged batch with the same id.
             let members = members.get(&job.id).into_iter().flatten();
@@ -165,7 +171,7 @@ impl OrderWatch {
     fn check_finished(&self, machine: &Machine, job: &Job, other: JobId) -> Result<(), Violation> {
         if self.stopping.values().any(|(it, _)| it.id == other) {
             return Err(format!(
-                "job {} starts, and needs {other}, which is still stopping",
+                "job {} started while its prerequisite {other} was stopping; expected it to wait",
                 job.id
             ));
         }
@@ -174,9 +180,11 @@ impl OrderWatch {
             AfterFailed::Fail | AfterFailed::Cancel => *status == Status::Completed,
         };
         match machine.status_of(other).filter(|status| !is_finished(status)) {
-            Some(status) => {
-                Err(format!("job {} starts, and needs {other}: {}", job.id, status.as_str()))
-            }
+            Some(status) => Err(format!(
+                "job {} started while its prerequisite {other} was {}; expected it to wait",
+                job.id,
+                status.as_str()
+            )),
             None => Ok(()),
         }
     }
@@ -186,7 +194,10 @@ impl OrderWatch {
         let mut stopping = 0;
         for (other, _) in self.stopping.values().filter(|(other, _)| other.queue == job.queue) {
             if other.id == job.id || key.is_some() && held_until_end(other) == key {
-                return Err(format!("job {} starts while {} is still stopping", job.id, other.id));
+                return Err(format!(
+                    "job {} started while conflicting job {} was stopping; expected it to wait",
+                    job.id, other.id
+                ));
             }
             stopping += 1;
         }
@@ -198,7 +209,8 @@ impl OrderWatch {
         if running + stopping > u64::from(limit) {
             let name = &job.queue;
             return Err(format!(
-                "queue {name} has {running} running and {stopping} stopping attempts, and a limit of {limit}"
+                "queue {name} has {running} running and {stopping} stopping attempts; expected at \
+                 most {limit} in total"
             ));
         }
         Ok(())
@@ -221,7 +233,11 @@ fn check_timeouts(machine: &Machine, before: &[Arc<Job>]) -> Result<(), Violatio
     for job in before.iter().filter(|job| !is_running(machine, job)) {
         let ran_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
         if job.options().timeout_ms.is_none_or(|timeout_ms| ran_ms < timeout_ms + GRACE_MS) {
-            return Err(format!("job {} is timed out after only {ran_ms} ms", job.id));
+            return Err(format!(
+                "job {} timed out after {ran_ms} ms; expected at least its timeout plus \
+                 {GRACE_MS} ms",
+                job.id
+            ));
         }
     }
     Ok(())

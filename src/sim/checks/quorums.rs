@@ -12,7 +12,12 @@ pub(super) fn may_campaign(raft: &Raft, dir: DirId) -> Result<(), Violation> {
     if raft.role() == Role::Follower || own.is_some_and(|own| own.dir.is_none_or(|it| it == dir)) {
         return Ok(());
     }
-    Err(format!("node {} is a {:?}, and no voter of its configuration", raft.id(), raft.role()))
+    Err(format!(
+        "node {} is a {:?}; expected a follower, because it is not a voter with this data \
+         directory",
+        raft.id(),
+        raft.role()
+    ))
 }
 
 /// Checks a leader after its election or a configuration change. `committed` is the newest
@@ -31,22 +36,26 @@ pub(super) fn may_lead(
     let all = committed.voters.len() + only_here.count();
     if majority(own.voters.len()) + majority(committed.voters.len()) <= all {
         return Err(format!(
-            "node {id} leads with majorities that need not meet the committed ones: {own:?}, {committed:?}"
+            "leader {id} has a configuration whose majorities can be disjoint from the committed \
+             ones; expected them to overlap: {own:?}, {committed:?}"
         ));
     }
     let changed = committed.voters_changed(own);
     let is_own = raft.term_at(raft.configuration_index()) == Some(raft.term());
     if changed.len() > 1 || (is_own && !changed.is_empty() && term < raft.term()) {
         return Err(format!(
-            "node {id} changes voters {changed:?} before the last change, or an entry of its term, is committed"
+            "leader {id} changed voters {changed:?} too early; expected it to commit the previous \
+             change and an entry of its term first"
         ));
     }
     // A node with a replacement directory does not run until the replacement is committed.
     let is_new = |id| changed.contains(&id) && committed.voter(id).is_some();
     match raft.status().peers.iter().find(|peer| is_new(peer.id) && peer.match_index > Index(0)) {
-        Some(peer) => {
-            Err(format!("node {id} counts what the replaced directory of node {} holds", peer.id))
-        }
+        Some(peer) => Err(format!(
+            "leader {id} kept the match index of node {} after replacing its directory; expected \
+             0",
+            peer.id
+        )),
         None => Ok(()),
     }
 }

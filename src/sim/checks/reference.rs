@@ -79,8 +79,9 @@ impl<'a> AtomicJobs<'a> {
             let is_part = if outcome.is_ok() { !is_there } else { is_there && !was_there };
             if is_part {
                 return Err(format!(
-                    "a batch that is all or none was taken in part: {outcome:?}, and job {id} {}",
-                    if is_there { "is there" } else { "is not there" }
+                    "an atomic batch was applied in part: job {id} {} after {outcome:?}; expected \
+                     all jobs or none",
+                    if is_there { "exists" } else { "is missing" }
                 ));
             }
         }
@@ -146,7 +147,8 @@ impl Reference {
         let digest = replica.machine().digest().0;
         if self.digests.get(&applied).is_some_and(|known| *known != digest) {
             return Err(format!(
-                "node {node} has another machine at {applied} than its entries make"
+                "node {node} has digest {digest} at entry {applied}; expected the state that \
+                 replaying its log produces"
             ));
         }
         Ok(())
@@ -232,7 +234,7 @@ impl Reference {
                 }
                 EntryKind::Command => {
                     let stamped = codec::decode(&entry.data).map_err(|error| {
-                        format!("entry {} cannot be read: {error}", entry.index)
+                        format!("entry {} cannot be decoded: {error}", entry.index)
                     })?;
                     let crons = self.machine.crons().clone();
                     let command = without_author(&stamped.command);
@@ -330,7 +332,7 @@ impl Reference {
         let other = former.and_then(|former| self.machine.job(former)).filter(|job| is_open(job));
         other.map_or(Ok(()), |other| {
             Err(format!(
-                "the jobs {} and {id} have the key {:?} at once",
+                "unfinished jobs {} and {id} both hold unique key {:?}; expected at most one",
                 other.id,
                 place.1.as_str()
             ))
@@ -363,7 +365,11 @@ impl Reference {
                 if self.machine.job(*other).is_none_or(|it| is_over(it))
                     && stopping.get(*other).is_none()
                 {
-                    return Err(format!("job {} waits for {other}, which is over", job.id));
+                    return Err(format!(
+                        "job {} still waits for its finished prerequisite {other}; expected it to \
+                         be released",
+                        job.id
+                    ));
                 }
             }
             let has_reason = job.constraints().awaits_retries
@@ -371,7 +377,10 @@ impl Reference {
             if job.members().is_some_and(|members| members.is_done() && !members.released)
                 && !has_reason
             {
-                return Err(format!("job {} waits for its batch, which is done", job.id));
+                return Err(format!(
+                    "job {} still waits for its finished batch; expected it to be released",
+                    job.id
+                ));
             }
         }
         Ok(())
@@ -479,12 +488,16 @@ impl Reference {
             let Event::Assigned { worker, job, fence, .. } = event else { continue };
             self.assignments += 1;
             if *fence <= self.newest_fence {
-                return Err(format!("fence {fence} comes after {}", self.newest_fence));
+                return Err(format!(
+                    "fence {fence} was assigned after fence {}; expected fences to increase",
+                    self.newest_fence
+                ));
             }
             self.newest_fence = *fence;
             if self.machine.worker(worker).is_none_or(|it| !it.intake.is_open()) {
                 return Err(format!(
-                    "worker {worker} is quiet, and the entry {index} gives it job {job}"
+                    "entry {index} assigned job {job} to worker {worker}; expected a registered \
+                     worker that accepts jobs"
                 ));
             }
             let running =
@@ -492,12 +505,16 @@ impl Reference {
             if running.filter_map(|id| self.machine.job(*id)).filter(|it| it.is_suspect()).count()
                 > 1
             {
-                return Err(format!("worker {worker} runs two suspects after the entry {index}"));
+                return Err(format!(
+                    "worker {worker} is running two suspect jobs after entry {index}; expected at \
+                     most one"
+                ));
             }
             if let Some(knew) = knew {
                 self.check_choice(*job, worker, index, knew).map_err(|why| {
                     format!(
-                        "{why}, worker {worker} takes it, and the entry {index} gives it job {job}"
+                        "{why}, but entry {index} assigned job {job} to worker {worker}, which \
+                         can run both"
                     )
                 })?;
             }
@@ -646,6 +663,8 @@ mod tests {
     fn tokens_rise() {
         let mut reference = reference();
         reference.newest_fence = Fence::new(Index(5), 0);
-        assert!(assign(&mut reference, &[1], 4).unwrap_err().contains("comes after"));
+        assert!(
+            assign(&mut reference, &[1], 4).unwrap_err().contains("expected fences to increase")
+        );
     }
 }

@@ -46,13 +46,18 @@ impl Rereads {
         if let Request::ReadAt { consistency: Consistency::AtIndex(asked), .. } = request
             && *asked != index
         {
-            return Err(format!("a read as of entry {asked} was done as of {index}"));
+            return Err(format!(
+                "a read was served as of entry {index}; expected entry {asked}, as requested"
+            ));
         }
         let is_list = matches!(reply, Reply::Jobs { .. });
         let known = if is_list { &mut self.lists } else { &mut self.queues };
         if let Some(before) = known.get(&index) {
             if *before != reply {
-                return Err(format!("entry {index} read {before:?}, and now {reply:?}"));
+                return Err(format!(
+                    "a repeated read as of entry {index} returned {reply:?}; expected {before:?} \
+                     again"
+                ));
             }
             self.checked += 1;
             return Ok(());

@@ -81,7 +81,9 @@ impl ResourceWatch {
                     assignments.first().map(|it| it.details().resources.clone()).or_else(granted);
                 let resources = resources.unwrap_or_default();
                 if !resources.iter().map(|(name, it)| (name, it.amount())).eq(size.needs.iter()) {
-                    return Err(format!("job {job} needs {size}, but gets `{resources}`"));
+                    return Err(format!(
+                        "job {job} was granted `{resources}`; expected what it needs: {size}"
+                    ));
                 }
                 let (job, worker, slots) = (*job, worker.clone(), size.slots());
                 self.holdings.insert(*fence, Holding { job, worker, slots, resources });
@@ -100,7 +102,7 @@ impl ResourceWatch {
         let slots = own().map(|it| it.slots as usize - 1).sum::<usize>() + worker.running.len();
         if slots > worker.slots as usize {
             return Err(format!(
-                "attempts take {slots} of the {} slots of {}",
+                "attempts occupy {slots} slots; expected at most the {} slots of worker {}",
                 worker.slots, worker.id
             ));
         }
@@ -116,7 +118,8 @@ impl ResourceWatch {
                 || !held.iter().flat_map(|it| it.devices()).all(is_free)
             {
                 return Err(format!(
-                    "attempts exceed a resource: {} has {name}={offered}, and gives {held:?}",
+                    "the attempts on worker {} hold {held:?}; expected no more than its \
+                     {name}={offered}, and no device twice",
                     worker.id
                 ));
             }
@@ -162,7 +165,8 @@ impl ResourceWatch {
         }
         match entries.len() > PASSES_MAX {
             true => Err(format!(
-                "a large job starves: {} waits while {rival:?} gets {entries:?}",
+                "large job {} starved while {rival:?} was served in entries {entries:?}; expected \
+                 a turn after at most {PASSES_MAX} entries",
                 large.id
             )),
             false => Ok(()),

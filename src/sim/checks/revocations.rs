@@ -91,8 +91,8 @@ impl RevocationChecker {
         for id in keys.iter().map(|token| token.new.id) {
             if let Some(Revocation { index, .. }) = log.revoked.get(&id) {
                 return Err(format!(
-                    "node {node} is {freshness:?} at entry {end} and accepts token {id}, which \
-                     entry {index} revoked"
+                    "node {node} ({freshness:?} at entry {end}) accepts token {id}, which entry \
+                     {index} revoked; expected a rejection"
                 ));
             }
         }
@@ -112,7 +112,12 @@ impl RevocationChecker {
         let mut log = match previous.and_then(|previous| self.logs.get(&previous)) {
             Some(log) => Arc::clone(log),
             None if is_oldest => Arc::default(),
-            None => return Err(format!("entry {index} of term {term} follows an unknown entry")),
+            None => {
+                return Err(format!(
+                    "entry {index} of term {term} follows an unknown entry; expected its \
+                     predecessor to be written first"
+                ));
+            }
         };
         let unreadable = |error: String| format!("entry {index} cannot be decoded: {error}");
         match entry.kind {
@@ -141,18 +146,17 @@ impl RevocationChecker {
         command: &Command,
     ) -> Result<(), Violation> {
         let Entry { index, term, .. } = *entry;
-        let check_author = |id: Option<&TokenId>| match id
-            .and_then(|id| log.revoked.get_key_value(id))
-        {
-            None => Ok(()),
-            Some((id, revocation)) => Err(format!(
-                "entry {index} of term {term} is a write by token {id}, which entry {} of term {} \
-                 revoked: {}",
-                revocation.index,
-                revocation.term,
-                command.summary().0
-            )),
-        };
+        let check_author =
+            |id: Option<&TokenId>| match id.and_then(|id| log.revoked.get_key_value(id)) {
+                None => Ok(()),
+                Some((id, revocation)) => Err(format!(
+                    "entry {index} of term {term} is a write by token {id}, which entry {} of \
+                     term {} revoked; expected a rejection: {}",
+                    revocation.index,
+                    revocation.term,
+                    command.summary().0
+                )),
+            };
         match command {
             Command::By(by, command) => {
                 check_author(by.token.as_ref())?;

@@ -62,7 +62,8 @@ impl StaleInputWatch {
         };
         match inputs.into_iter().flatten().find(has_changed) {
             Some(input) => Err(format!(
-                "a job completes with steps from old inputs: job {id}, whose input {} ran again",
+                "job {id} completed with steps that it saved before its input {} ran again; \
+                 expected it to fail or restart",
                 input.id
             )),
             None => Ok(()),

@@ -79,7 +79,8 @@ impl World {
 pub(super) fn check_stays_empty(id: NodeId, raft: &Raft) -> Result<(), Violation> {
     if raft.role() == Role::Leader || raft.last_index() > Index(0) {
         return Err(format!(
-            "node {id} has a new disk and is a {:?} with a log up to {}: there are two clusters",
+            "node {id} formed a second cluster on its new disk: it is a {:?} with a log up to {}; \
+             expected it to stay empty",
             raft.role(),
             raft.last_index()
         ));

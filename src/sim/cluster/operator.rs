@@ -30,8 +30,8 @@ pub(in crate::sim) const SPARES: u64 = 2;
 const CHECK_INTERVAL_MS_MAX: u64 = 100;
 
 /// Reasons why a machine does not start.
-const SPARE: &str = "it is spare";
-const APPLIES: &str = "it asks for a place";
+const SPARE: &str = "it is a spare host";
+const APPLIES: &str = "it is waiting to join";
 const LOST: &str = "its disk is lost";
 
 /// Pending membership requests, which are retried until they succeed or the round ends.
@@ -136,7 +136,10 @@ impl World {
     /// Stops a node that has learned of its removal.
     pub(super) fn retire(&mut self, id: NodeId) -> Result<(), Violation> {
         if self.nodes.get(place(id)).is_some_and(|node| self.is_member(node)) {
-            return Err(format!("node {id} is told that it has left the cluster, and is a member"));
+            return Err(format!(
+                "node {id} was told that it had been removed; expected it to stay, because it is \
+                 a member"
+            ));
         }
         self.report.retired += 1;
         self.switch_off(id, SPARE);

@@ -112,7 +112,7 @@ impl Restores {
             let what = if saved.is_backup { "restore" } else { "recovery" };
             let mut world = self
                 .restore(&saved, &ended.plan, now)
-                .map_err(|why| format!("a {what} fails: {why}"))?;
+                .map_err(|why| format!("a {what} failed: {why}"))?;
             self.run(&mut world, &saved.applied, highest)
                 .map_err(|why| format!("after a {what}, {why}"))?;
             (now, highest) = (world.now, highest.max(highest_fence(&world)));
@@ -142,7 +142,11 @@ impl Restores {
         let pending = Filter { status: Some(Status::Pending), limit: PAGE, ..Filter::default() };
         let runs_once = |id| machine.job(id).is_some_and(|job| job.options().is_at_most_once());
         if let Some(job) = machine.list(&pending).0.iter().find(|job| runs_once(job.id)) {
-            return Err(format!("the at-most-once job {} would run again", job.id).into());
+            return Err(format!(
+                "at-most-once job {} is pending and would run again; expected it to be finished",
+                job.id
+            )
+            .into());
         }
         let meta = new_cluster::stage(&disk, &head, machine, NODE, &format!("sim:{NODE}"))?;
         new_cluster::commit(&disk)?;
@@ -167,11 +171,12 @@ impl Restores {
                 workers.filter_map(|it| it.running.get_min()).map(|(fence, _)| *fence).min();
             if let Some(fence) = lowest.filter(|fence| *fence <= highest) {
                 return Err(format!(
-                    "a job runs under fence {fence}, and an earlier cluster gave out {highest}"
+                    "a job is running under fence {fence}; expected a fence above {highest}, the \
+                     highest of the earlier clusters"
                 ));
             }
         }
-        world.leader().ok_or("there is no leader")?;
+        world.leader().ok_or("the restored cluster has no leader; expected one to be elected")?;
         let mut filter = Filter { limit: PAGE, ..Filter::default() };
         loop {
             let (jobs, more) = saved.list(&filter);
@@ -179,7 +184,10 @@ impl Restores {
             // uncommitted purges.
             let mut kept = jobs.iter().filter(|job| !is_workflow(job.id));
             if let Some(job) = kept.find(|job| !machines(world).any(|it| it.is_known(job.id))) {
-                return Err(format!("job {} is missing", job.id));
+                return Err(format!(
+                    "job {} is missing; expected every job of the saved state",
+                    job.id
+                ));
             }
             filter.after = jobs.last().map(|job| job.id);
             if !more || filter.after.is_none() {

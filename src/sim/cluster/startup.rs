@@ -77,8 +77,14 @@ impl World {
                 Ok(())
             }
             Refused::Damaged(why) | Refused::Lost(why) => Err(match node.rotted {
-                true => format!("node {id} is told to heal, and does not: {why}"),
-                false => format!("node {id} does not start, and its disk is not damaged: {why}"),
+                true => format!(
+                    "node {id} did not start although it was told to heal; expected it to start: \
+                     {why}"
+                ),
+                false => format!(
+                    "node {id} did not start although its disk is intact; expected it to start: \
+                     {why}"
+                ),
             }),
         }
     }
@@ -168,10 +174,10 @@ impl World {
             }
         }
         if !durable.is_found(found, reach) {
-            let mark = |heals| if heals { ", with the mark of one that heals" } else { "" };
+            let mark = |heals| if heals { ", with the healing mark" } else { "" };
             return Err(format!(
-                "node {id} finds {:?} and a log of {} to {} on its disk{}, with a snapshot at {reach}; {:?} and a log \
-                 up to {} were durable{}",
+                "node {id} recovered {:?} and a log from {} to {}{}, with a snapshot at {reach}; \
+                 expected the durable {:?} and a log up to {}{}",
                 found.hard_state,
                 found.first_index,
                 found.last_index,
@@ -184,7 +190,7 @@ impl World {
         durable.snapshot = reach;
         if found.commit_index > committed {
             return Err(format!(
-                "node {id} finds that {} is committed, and only {committed} is",
+                "node {id} recovered commit index {}; expected at most {committed}",
                 found.commit_index
             ));
         }

@@ -176,7 +176,7 @@ impl Store {
             && let Err(error) = self.keeper.mark(Mark::Whole)
         {
             (self.batch, self.has_failed) = (Some(batch), true);
-            return Err(format!("the mark cannot be taken away: {error}"));
+            return Err(format!("the healing mark cannot be removed: {error}"));
         }
         let after = self.log.position();
         self.last_record = if after.0 == before.0 { before } else { (after.0, 0) };

@@ -101,7 +101,9 @@ impl World {
                 check_stays_empty(id, replica.raft())?;
             }
             if let Some(why) = output.unknown {
-                return Err(format!("node {id} does not understand its log: {why}"));
+                return Err(format!(
+                    "node {id} cannot apply its log; expected it to know every entry: {why}"
+                ));
             }
             if node.state != state {
                 node.state = state;
@@ -151,7 +153,10 @@ impl World {
             let after = node.sync_ms(now);
             if let Some(store) = &mut node.store {
                 if store.batch.is_some() {
-                    return Err(format!("node {id} hands its disk two batches at once"));
+                    return Err(format!(
+                        "node {id} issued a second write batch; expected it to wait until the \
+                         first is durable"
+                    ));
                 }
                 store.batch = Some(batch);
             }
@@ -291,17 +296,17 @@ impl World {
                     return Ok(());
                 }
                 Err(format!(
-                    "node {id}: after a power cut its disk would give back {:?} up to {}, and {:?} up to {} counts \
-                     as durable",
+                    "after a power cut, node {id} would recover {:?} and a log up to {}; expected \
+                     the durable {:?} and a log up to {}",
                     opened.recovered.hard_state,
                     opened.recovered.last_index,
                     durable.hard,
                     durable.last
                 ))
             }
-            Err(Refused::Failed(why) | Refused::Damaged(why) | Refused::Lost(why)) => {
-                Err(format!("node {id}: after a power cut it would not start: {why}"))
-            }
+            Err(Refused::Failed(why) | Refused::Damaged(why) | Refused::Lost(why)) => Err(format!(
+                "after a power cut, node {id} would not start; expected it to recover: {why}"
+            )),
         }
     }
 

@@ -29,7 +29,7 @@ impl World {
 
     /// Restarts a node with another version.
     pub(in crate::sim) fn change_program(&mut self, id: NodeId, is_older: bool) {
-        self.stop(id, "it gets another program");
+        self.stop(id, "its version is being changed");
         if let Some(node) = self.node(id) {
             node.level_max = if is_older { Level::FIRST } else { Level::NEWEST };
         }
@@ -59,7 +59,8 @@ impl World {
         for (behind, started) in behind {
             if now.saturating_sub(started) > KNOWN_MS {
                 return Err(format!(
-                    "the level rises to {level}, and the program of node {behind} does not know it"
+                    "the level rose to {level}, which the version of node {behind} does not \
+                     support; expected it to wait for all nodes"
                 ));
             }
             // The node was downgraded while the level was being raised. The other nodes reject it,

@@ -103,10 +103,19 @@ impl Checked {
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         if let Some(first) = self.illegal.first() {
-            return Some(format!("{} of {} jobs; {first}", self.illegal.len(), self.jobs));
+            return Some(format!(
+                "{} of {} jobs have a history that is not linearizable; {first}",
+                self.illegal.len(),
+                self.jobs
+            ));
         }
         let first = self.undecided.first()?;
-        Some(format!("{} of {} jobs are undecided, as {first} is", self.undecided.len(), self.jobs))
+        Some(format!(
+            "linearizability is undecided for {} of {} jobs, such as {first}; expected the search \
+             to finish within its limit",
+            self.undecided.len(),
+            self.jobs
+        ))
     }
 }
 

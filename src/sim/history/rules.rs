@@ -45,7 +45,8 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
                 let holder = *tokens.entry(*fence).or_insert((*job, *attempt));
                 if holder != (*job, *attempt) {
                     return Err(format!(
-                        "fence {fence} is of attempt {} of job {} and of attempt {attempt} of job {job}",
+                        "fence {fence} was given to attempt {} of job {}, and to attempt \
+                         {attempt} of job {job}; expected one attempt per fence",
                         holder.1, holder.0
                     ));
                 }
@@ -59,15 +60,21 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
     }
     for (job, is_acknowledged) in &submitted {
         if *is_acknowledged && !end.may_forget && !end.jobs.contains_key(job) {
-            return Err(format!("the acknowledged job {job} is lost"));
+            return Err(format!(
+                "job {job} is lost; expected it to exist, because its submit was acknowledged"
+            ));
         }
     }
     for (job, seen) in end.jobs {
         if !submitted.contains_key(job) {
-            return Err(format!("job {job} is there, and nobody submitted it: {seen:?}"));
+            return Err(format!(
+                "job {job} exists but was never submitted; expected only submitted jobs: {seen:?}"
+            ));
         }
         if end.must_be_over && !seen.status.is_final() {
-            return Err(format!("job {job} has not ended: {seen:?}"));
+            return Err(format!(
+                "job {job} has not finished; expected a final status, found {seen:?}"
+            ));
         }
     }
     if end.tells_assignments {
@@ -83,14 +90,17 @@ fn rising(job: JobId, fences: &BTreeMap<u64, u32>, end: End<'_>) -> Result<(), S
     for ((fence, attempt), (later, next)) in fences.iter().zip(fences.iter().skip(1)) {
         if next < attempt {
             return Err(format!(
-                "job {job} had attempt {attempt} under fence {fence} and {next} under the later {later}"
+                "job {job} had attempt {attempt} under fence {fence}, then attempt {next} under \
+                 fence {later}; expected the number never to decrease"
             ));
         }
     }
     if let (Some(seen), Some((newest, _))) = (end.jobs.get(&job), fences.last_key_value())
         && seen.fence < *newest
     {
-        return Err(format!("job {job} was assigned under fence {newest} and ended as {seen:?}"));
+        return Err(format!(
+            "job {job} finished as {seen:?}; expected at least its newest fence, {newest}"
+        ));
     }
     Ok(())
 }
@@ -107,7 +117,9 @@ fn results_were_reported(records: &[Record], end: End<'_>) -> Result<(), String>
         }
     }
     unexplained.first_key_value().map_or(Ok(()), |(job, seen)| {
-        Err(format!("job {job} has a result that nobody reported: {seen:?}"))
+        Err(format!(
+            "job {job} finished as {seen:?}; expected a report or a cancel with that result"
+        ))
     })
 }
 
@@ -121,7 +133,8 @@ fn accepted(
             && by_job.get(job).is_none_or(|fences| !fences.contains_key(fence))
         {
             return Err(format!(
-                "a report of job {job} was accepted under fence {fence}, which nobody was given"
+                "a report of job {job} was accepted under fence {fence}, which was never \
+                 assigned; expected a rejection"
             ));
         }
     }
@@ -182,12 +195,12 @@ mod tests {
     #[test]
     fn each_violation_is_detected() {
         assert_red(&good(), &[], "is lost");
-        assert_red(&good(), &[(ONE, ENDED), (JobId([3; 16]), ENDED)], "nobody submitted");
+        assert_red(&good(), &[(ONE, ENDED), (JobId([3; 16]), ENDED)], "never submitted");
         let pending = Seen { status: Status::Pending, ..ENDED };
-        assert_red(&good(), &[(ONE, pending)], "has not ended");
-        assert_red(&good(), &[(ONE, Seen { fence: 10, ..ENDED })], "ended as");
+        assert_red(&good(), &[(ONE, pending)], "has not finished");
+        assert_red(&good(), &[(ONE, Seen { fence: 10, ..ENDED })], "newest fence");
         let cancelled = Seen { status: Status::Cancelled, result: 7, ..ENDED };
-        assert_red(&good(), &[(ONE, cancelled)], "nobody reported");
+        assert_red(&good(), &[(ONE, cancelled)], "expected a report or a cancel");
         let with = |record| good().into_iter().chain([record]).collect::<Vec<_>>();
         assert_red(&with(assigned(TWO, 1, 20)), &[(ONE, ENDED)], "fence 20 is of");
     }
@@ -204,6 +217,6 @@ mod tests {
         let outcome = Some(Reported::Applied);
         let mut records = good();
         records.push(record(ONE, Op::Report { fence: 21, completed: true, result: 5, outcome }));
-        assert_red(&records, &[(ONE, ENDED)], "which nobody was given");
+        assert_red(&records, &[(ONE, ENDED)], "never assigned");
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn run(world: &mut World, rng: &mut Rng) -> Result<(), Violation> {
 }
 
 fn submit(id: JobId, queue: &str, options: Options) -> Request {
-    let queue = QueueName::new(queue).expect("letters are a name");
+    let queue = QueueName::new(queue).expect("the name is valid");
     let (body, options) = (Body::Command(vec!["true".into()]), Options::shared(options));
     Request::SubmitJob(NewJob { id, queue, body, options })
 }

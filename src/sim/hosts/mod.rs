@@ -64,7 +64,7 @@ impl Hosts {
     pub(super) fn run(&mut self) -> Result<(), Violation> {
         self.phases().map_err(|why| {
             let at_s = (self.world.now - BEGIN_MS).saturating_sub(START_MS) / 1000;
-            format!("{why}, {at_s} s into this condition: {}\n{}", self.condition, self.describe())
+            format!("{why} ({at_s} s into this condition: {})\n{}", self.condition, self.describe())
         })
     }
 
@@ -78,10 +78,10 @@ impl Hosts {
             hosts.check_progress(since_ms)?;
             hosts.check_durations()?;
             if hosts.starts() != starts {
-                return Err("a node has exited".into());
+                return Err("a node exited; expected every node to keep running".into());
             }
             if hosts.condition.keeps_leader() && hosts.term() != term {
-                return Err("the leader was deposed".into());
+                return Err("the leader was deposed; expected it to keep its term".into());
             }
             Ok(())
         })?;
@@ -122,7 +122,10 @@ impl Hosts {
         }
         let is_stuck = self.world.now - self.submitter.accepted_at() > DEADLINE_MS;
         if is_stuck && self.condition.allows_progress(&self.world) {
-            return Err("no job is accepted, although a majority could".into());
+            return Err(format!(
+                "no job was accepted for {DEADLINE_MS} ms; expected progress, because a majority \
+                 is healthy"
+            ));
         }
         let Some(kind) = self.condition.finding().filter(|_| is_stuck || self.condition.is_fault())
         else {
@@ -130,16 +133,19 @@ impl Hosts {
         };
         match self.findings().iter().any(|it| it.is_problem && it.kind == kind) {
             true => Ok(()),
-            false => Err(format!("no finding says why: {kind} is missing")),
+            false => {
+                Err(format!("the cluster's health has no problem of kind {kind}; expected one"))
+            }
         }
     }
 
     /// Checks that the log time has not followed a step of the wall clocks.
     fn check_durations(&self) -> Result<(), Violation> {
         match self.world.leader_machine().map(Machine::now) {
-            Some(now) if now.since(Millis(self.world.now)) > CLOCK_ERROR_MS_MAX => {
-                Err("durations have ended early".into())
-            }
+            Some(now) if now.since(Millis(self.world.now)) > CLOCK_ERROR_MS_MAX => Err(format!(
+                "the log's time is ahead of real time; expected at most {CLOCK_ERROR_MS_MAX} ms, \
+                 or durations end early"
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -147,14 +153,21 @@ impl Hosts {
     fn check_recovery(&self) -> Result<(), Violation> {
         let now = self.world.now;
         if now - self.submitter.accepted_at() > CLOCK_ERROR_MS_MAX {
-            return Err("no job is accepted after the condition has ended".into());
+            return Err(format!(
+                "no job was accepted for {CLOCK_ERROR_MS_MAX} ms; expected progress after the \
+                 condition ended"
+            ));
         }
         let machine = self.world.leader_machine();
         if machine.is_none_or(|it| it.wall().0.abs_diff(now) > 2 * CLOCK_ERROR_MS_MAX) {
-            return Err("the cluster's time has not returned to the clocks".into());
+            return Err(
+                "the cluster's time differs from the clocks; expected it to converge after the \
+                 condition ended"
+                    .into(),
+            );
         }
         match self.findings().iter().any(|finding| finding.is_problem) {
-            true => Err("a problem remains after the condition has ended".into()),
+            true => Err("a problem is still reported; expected none after the condition".into()),
             false => Ok(()),
         }
     }

@@ -23,11 +23,17 @@ pub(in crate::sim) fn crawl(trial: &mut Trial) -> Result<(), Violation> {
     let commit_index = trial.world.oracle.commit_index();
     trial.pass(2 * entry_ms + 2_000)?;
     if term(trial) != before {
-        return Err(format!("the leader was deposed on a link that takes {entry_ms} ms an entry"));
+        return Err(format!(
+            "the leader was deposed on a link that takes {entry_ms} ms per entry; expected it to \
+             keep its term"
+        ));
     }
     match trial.world.oracle.commit_index() > commit_index {
         true => Ok(()),
-        false => Err("nothing commits on a slow link".into()),
+        false => Err(format!(
+            "nothing was committed on a link that takes {entry_ms} ms per entry; expected an \
+             entry after {commit_index}"
+        )),
     }
 }
 
@@ -58,13 +64,14 @@ pub(in crate::sim) fn slow_follower(trial: &mut Trial) -> Result<(), Violation> 
     // Entries are a little larger than their jobs, and the jobs in flight are not counted yet.
     if accepted * 100 < possible * 45 {
         return Err(format!(
-            "a link with {percent}% of the rate lets only {accepted} of {possible} jobs through"
+            "{accepted} of {possible} jobs were accepted over a link with {percent}% of the rate; \
+             expected at least 45%"
         ));
     }
     if percent < 70 {
         return Ok(());
     }
-    catch_up(trial, slow).map_err(|why| format!("{why}, with {percent}% of the rate"))
+    catch_up(trial, slow).map_err(|why| format!("{why} (on a link with {percent}% of the rate)"))
 }
 
 fn draw_job_bytes(trial: &mut Trial) -> u64 {
@@ -88,10 +95,12 @@ fn catch_up(trial: &mut Trial, id: NodeId) -> Result<(), Violation> {
         let leader = trial.world.leader().and_then(|leader| trial.world.replica(leader));
         leader.is_some_and(|leader| leader.voters_in_sync().any(|it| it == id))
     };
-    trial.wait(CATCH_UP_MS_MAX, &format!("node {id} does not catch up under load"), &is_in_sync)?;
+    trial.wait(CATCH_UP_MS_MAX, &format!("node {id} to catch up under load"), &is_in_sync)?;
     match term(trial) == before {
         true => Ok(()),
-        false => Err(format!("the leader was deposed while node {id} caught up")),
+        false => Err(format!(
+            "the leader was deposed while node {id} caught up; expected it to keep its term"
+        )),
     }
 }
 

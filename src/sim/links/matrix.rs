@@ -79,7 +79,7 @@ impl Matrix {
             false => stop_if_approved(trial, to_stop),
         });
         result.map_err(|why| {
-            format!("{why}, {} ms into these faults:{self}", trial.world.now - began)
+            format!("{why} ({} ms into these faults:{self})", trial.world.now - began)
         })
     }
 
@@ -114,14 +114,20 @@ impl Matrix {
             trial.pass(STEP_MS)?;
             let gap_ms = trial.world.now - trial.submitter.accepted_at().max(began);
             if can_commit && since_ms >= RECOVERY_MS_MAX.min(lasting_ms) && gap_ms > GAP_MS_MAX {
-                return Err("no job is accepted, although a majority has healthy links".into());
+                return Err(format!(
+                    "no job was accepted for {gap_ms} ms; expected at most {GAP_MS_MAX} ms, \
+                     because a majority has healthy links"
+                ));
             }
             // An unreachable node does not change the exit code of `cluster status`.
             let findings = || trial.health().into_iter().flat_map(|it| it.findings);
             if gap_ms >= REPORT_MS_MAX
                 && !findings().any(|it| it.is_problem && it.kind != kinds::UNREACHABLE)
             {
-                return Err("no job is accepted, and no problem is reported".into());
+                return Err(format!(
+                    "no job was accepted for {gap_ms} ms; expected the cluster's health to report \
+                     a problem, but it has none"
+                ));
             }
         }
         Ok(())
@@ -139,7 +145,10 @@ fn stop_if_approved(trial: &mut Trial, to_stop: Option<NodeId>) -> Result<bool, 
     trial.kill(id, FOREVER_MS);
     trial.pass(STOPPED_MS)?;
     match trial.world.now - trial.submitter.accepted_at() > GAP_MS_MAX {
-        true => Err(format!("no job is accepted after may-stop approved stopping node {id}")),
+        true => Err(format!(
+            "no job was accepted after node {id} stopped; expected progress, because may-stop \
+             approved the stop"
+        )),
         false => Ok(true),
     }
 }

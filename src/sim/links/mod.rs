@@ -94,7 +94,7 @@ impl Trial {
                 status.level == Level::NEWEST && status.in_sync.len() == status.nodes.len()
             })
         };
-        self.wait(START_MS_MAX, "a healthy cluster does not form", &is_formed)
+        self.wait(START_MS_MAX, "a healthy cluster to form", &is_formed)
     }
 
     /// Lets time pass while the client submits jobs.
@@ -109,13 +109,13 @@ impl Trial {
     fn wait(
         &mut self,
         ms_max: u64,
-        otherwise: &str,
+        expected: &str,
         condition: &dyn Fn(&Self) -> bool,
     ) -> Result<(), Violation> {
         let deadline = self.world.now + ms_max;
         while !condition(self) {
             if self.world.now >= deadline {
-                return Err(otherwise.into());
+                return Err(format!("timed out after {ms_max} ms; expected {expected}"));
             }
             self.pass(STEP_MS)?;
         }
@@ -127,7 +127,7 @@ impl Trial {
     }
 
     fn leader(&self) -> Result<NodeId, Violation> {
-        self.world.leader().ok_or_else(|| "a healthy cluster has no leader".into())
+        self.world.leader().ok_or_else(|| "a healthy cluster has no leader; expected one".into())
     }
 
     fn kill(&mut self, id: NodeId, down_ms: u64) {

@@ -39,7 +39,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
         for request in staged(action, chosen, &mut scenario.rng) {
             scenario.call(request)?;
         }
-        scenario.wait_until("a bulk operation does not finish", &|machine| {
+        scenario.wait_until("the bulk operation to finish", &|machine| {
             machine.bulk_operations().running().next().is_none()
         })?;
     }

@@ -28,7 +28,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     let options = Options { retries: DEATHS_MIN, ..Options::default() };
     let crashing = scenario.submit("crashing", script.body(), options)?;
     for attempt in [DEATHS_MIN, DEATHS_MIN + 1] {
-        scenario.wait_until("a job that kills its guard loses no attempt", &|machine| {
+        scenario.wait_until("a job that kills its guard to use up an attempt", &|machine| {
             machine.job(crashing).is_some_and(|it| it.attempt > attempt || it.status.is_final())
         })?;
         if attempt == DEATHS_MIN {

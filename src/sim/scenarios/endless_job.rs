@@ -39,7 +39,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     }
     // The workers have 8 and 4 GiB. This job leaves the first one a quarter short of the large job.
     let endless = scenario.submit_sleep("large", ENDLESS_MS, needing_mib(5120))?;
-    scenario.wait_until("the endless job does not start", &|machine| {
+    scenario.wait_until("the endless job to start", &|machine| {
         machine.status_of(endless) == Some(Status::Running)
     })?;
     // This job goes to the idle worker, which then lacks more than a quarter.
@@ -47,7 +47,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     let large = scenario.submit_sleep("large", SHORT_MS.start, needing_mib(4096))?;
     let deadline = scenario.world.now + WAIT_MS_MAX;
     loop {
-        let machine = scenario.world.leader_machine().ok_or("there is no leader")?;
+        let machine = scenario.world.leader_machine().ok_or("there is no leader; expected one")?;
         if machine.status_of(large) != Some(Status::Pending) {
             return Ok(());
         }
@@ -55,6 +55,6 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
             let ms = scenario.rng.u64(SHORT_MS);
             scenario.submit_sleep("large", ms, needing_mib(1300))?;
         }
-        scenario.poll(deadline, "a large job starves behind an endless job")?;
+        scenario.poll(deadline, "a large job to start despite an endless job")?;
     }
 }

@@ -39,20 +39,21 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.call(Request::SubmitBatch(jobs.collect()))?;
     let status = |machine: &Machine, id| machine.job(id).map(|job| job.status);
     for _ in 0..ROUNDS_MAX {
-        scenario.wait_until("the job after an array does not finish", &|machine| {
+        scenario.wait_until("the job after an array to finish", &|machine| {
             [array, merge].into_iter().all(|id| status(machine, id).is_none_or(Status::is_final))
         })?;
-        let machine = scenario.world.leader_machine().ok_or("there is no leader")?;
+        let machine = scenario.world.leader_machine().ok_or("there is no leader; expected one")?;
         let jobs = elements.iter().copied().chain([merge]);
         let ids: Vec<_> = jobs.filter(|id| status(machine, *id) == Some(Status::Failed)).collect();
         if ids.is_empty() {
-            return scenario.wait_until("the elements outlive their reader", &|machine| {
-                elements.iter().filter_map(|id| machine.job(*id)).count() < 2
-            });
+            return scenario
+                .wait_until("the elements to be purged after their reader finished", &|machine| {
+                    elements.iter().filter_map(|id| machine.job(*id)).count() < 2
+                });
         }
         scenario.call(Request::RetryJobs { ids })?;
     }
-    Err("the job after an array fails in every retry".into())
+    Err("the job after an array failed in every retry; expected it to complete".into())
 }
 
 /// Submits an array without its elements, and a dependent or a callback. Returns their ids.

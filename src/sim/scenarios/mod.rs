@@ -58,7 +58,7 @@ pub(super) fn run(plan: &Plan) -> Result<(u64, LeaseCounts), Violation> {
         let plan = Plan { seed: seeds.u64(..), groups: Groups::NONE, ..plan.clone() };
         let mut scenario = Scenario { world: World::quiescent(plan), rng: seeds.fork() };
         workload(&mut scenario).map_err(|why| {
-            format!("{why}, in the scenario of {name}\n{}", scenario.world.describe())
+            format!("{why} (in the scenario of {name})\n{}", scenario.world.describe())
         })?;
         trace = mix(trace, scenario.world.report.trace);
         counts.add(scenario.world.lease_counts());
@@ -77,7 +77,7 @@ impl Scenario {
     fn start(&mut self, level: Level, workers: &[u64]) -> Result<(), Violation> {
         self.world.actors = Actors::of_workers(workers, &mut self.rng, self.world.plan.nodes);
         self.world.limit_level(level);
-        self.wait_until("the cluster does not start", &|machine| {
+        self.wait_until("the cluster to start", &|machine| {
             let is_live = |number: &u64| {
                 machine.worker(&name(*number)).is_some_and(|it| it.state == WorkerState::Live)
             };
@@ -88,12 +88,12 @@ impl Scenario {
     /// Lets time pass until the leader's state meets a condition.
     fn wait_until(
         &mut self,
-        otherwise: &str,
+        expected: &str,
         condition: &dyn Fn(&Machine) -> bool,
     ) -> Result<(), Violation> {
         let deadline = self.world.now + DEADLINE_MS;
         while !self.world.leader_machine().is_some_and(condition) {
-            self.poll(deadline, otherwise)?;
+            self.poll(deadline, expected)?;
         }
         Ok(())
     }
@@ -101,22 +101,24 @@ impl Scenario {
     /// Sends a request to the leader, and waits until it has succeeded.
     fn call(&mut self, request: Request) -> Result<(), Violation> {
         let (deadline, name) = (self.world.now + DEADLINE_MS, request.name());
-        let to = self.world.leader().ok_or("there is no leader")?;
+        let to = self.world.leader().ok_or("there is no leader; expected one")?;
         let asker = Asker { caller: Caller::Submitter, corr: self.world.now };
         self.world.later(1, EventKind::Ask { to, request: Box::new(request), asker });
         loop {
-            self.poll(deadline, "a request gets no response")?;
+            self.poll(deadline, "a response to a request")?;
             match self.world.submitter_replies.pop() {
-                Some((_, Reply::Refused(why))) => return Err(format!("{name} fails: {why:?}")),
+                Some((_, Reply::Refused(why))) => {
+                    return Err(format!("{name} was rejected; expected it to succeed: {why:?}"));
+                }
                 Some(_) => return Ok(()),
                 None => {}
             }
         }
     }
 
-    fn poll(&mut self, deadline: u64, otherwise: &str) -> Result<(), Violation> {
+    fn poll(&mut self, deadline: u64, expected: &str) -> Result<(), Violation> {
         if self.world.now >= deadline {
-            return Err(otherwise.into());
+            return Err(format!("the scenario timed out; expected {expected}"));
         }
         self.world.run_for(POLL_MS)
     }
@@ -134,7 +136,7 @@ impl Scenario {
 }
 
 fn queue(name: &str) -> QueueName {
-    QueueName::new(name).expect("letters are a name")
+    QueueName::new(name).expect("the name is valid")
 }
 
 /// Checks that every bulk operation of its scenario is compared.

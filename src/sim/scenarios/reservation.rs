@@ -25,7 +25,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
         if scenario.rng.bool() { &[LARGE_WORKER, BUILT_IN_WORKER] } else { &[LARGE_WORKER] };
     scenario.start(Level::NEWEST, workers)?;
     let worker = scenario.world.leader_machine().and_then(|it| it.worker(&name(LARGE_WORKER)));
-    let slots = worker.ok_or("the large worker is missing")?.slots;
+    let slots = worker.ok_or("the large worker is missing; expected it to be registered")?.slots;
     // This job leaves the large job one slot short.
     let blocker = sized(Options::default(), Some(slots + 1 - LARGE_SLOTS), &[("gpu", 1)]);
     scenario.submit_sleep("large", WAIT_MS, blocker)?;

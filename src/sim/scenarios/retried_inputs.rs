@@ -22,7 +22,7 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
     scenario.start(Level::NEWEST, &[LARGE_WORKER])?;
     let reader = workflows::id(scenario.world.now, steps::NUMBERS.start);
     let input = submit_pair(scenario, reader)?;
-    scenario.wait_until("a job saves no step", &|machine| {
+    scenario.wait_until("a job to save a step", &|machine| {
         machine.job(reader).is_some_and(|job| job.has_checkpoints())
     })?;
     let mut ids = vec![input, reader];
@@ -34,13 +34,13 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
         scenario.call(Request::RetryJobs { ids: part.to_vec() })?;
     }
     let is_final = |machine: &Machine, id| machine.status_of(id).is_some_and(Status::is_final);
-    scenario.wait_until("a retried job does not finish", &|machine| {
+    scenario.wait_until("the retried job to finish", &|machine| {
         is_final(machine, input) && is_final(machine, reader)
     })?;
     let before = scenario.world.leader_machine().and_then(|machine| machine.job(reader)?.fence());
     scenario.call(Request::RestartJobs { ids: vec![reader], ignore_after: false })?;
     // A simulated command sometimes exits with 1. A job that the cluster stops has no exit code.
-    scenario.wait_until("a restarted job does not run to its end", &|machine| {
+    scenario.wait_until("the restarted job to run to its end", &|machine| {
         machine.job(reader).is_some_and(|job| {
             let has_exited = job.ending.as_ref().is_some_and(|it| it.exit_code.is_some());
             job.status == Status::Completed || has_exited && job.fence() > before

@@ -87,8 +87,9 @@ impl Illegal {
         let placed: String = self.placed.iter().skip(skipped).map(line).collect();
         let stuck: String = self.stuck.iter().map(line).collect();
         format!(
-            "no order of these operations is possible; the best one begins with {} of {}, at last\n{placed}  which \
-             leads to {}, and then none of these can follow:\n{stuck}",
+            "no order of these operations is valid; expected one. The longest valid prefix has {} \
+             of {} operations, and ends with:\n{placed}  It leads to {}, where none of these can \
+             follow:\n{stuck}",
             self.placed.len(),
             history.len(),
             self.state
