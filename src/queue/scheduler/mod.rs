@@ -1,4 +1,49 @@
-//! Assigns jobs to workers. The leader runs a *round* of the scheduler when something has changed.
+//! Chooses workers for ready jobs. The leader runs a *round* when something has changed.
+//!
+//! A round only reads the state machine. The leader proposes the resulting pairs of job and worker
+//! as one `AssignJob` entry. Applying that entry checks each pair again, and skips those that no
+//! longer fit. [`Proposed`] has the pairs that are not applied yet, so that the next round counts
+//! them. [`schedule`] states the order of jobs, and the cost of a round.
+//!
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | class | commands, or one queue's payloads, with the tags that a worker must have |
+//! | size | a job's slots and resources; a *plain* job needs only one slot |
+//! | suspect | a job that may be crashing its workers; a worker runs at most one |
+//! | rank | the inverted priority: 0 is the most urgent |
+//! | lane | the key of a line: queue, rank, class, rounded size, and whether it is for suspects |
+//! | line | one lane's ready jobs in commit order, and its groups that may start a job |
+//! | turn | a place in the rotation; whatever has waited longest since its last start goes first |
+//! | demand | what the jobs of a lane require of a worker |
+//! | pool | the free workers that meet one demand |
+//! | backlog | the lines of one queue at one rank |
+//! | quota | what remains of the limits and rates of a queue and its groups |
+//! | room | the slots and resources that a worker has |
+//! | point | a size or a room as an array of numbers |
+//! | skyline | the smallest sizes of some jobs, or the largest rooms of some workers |
+//!
+//! If no point of a skyline fits, a search skips that whole part of an index.
+//!
+//! # One round
+//!
+//! 1. `Round::new` lists the demands that free workers may meet, and makes a pool for each. It puts
+//!    each pool's first line into a heap, which is ordered by rank and then by turn.
+//! 2. `Round::next_choice` takes the first line. If no worker of its pool is usable, the round
+//!    drops all of that pool's lines. Otherwise it opens the queue's `Backlog` with its `Quota`,
+//!    and puts the backlog and the pool's next line into the heap.
+//! 3. When a backlog is first, it chooses the job whose turn it is. `Workers` finds the least
+//!    loaded worker on which the job fits, preferring one that has not returned the job.
+//! 4. A sized job that fits nowhere *reserves* a worker instead. For the rest of the round, other
+//!    jobs get only what it leaves over, so small jobs cannot starve it.
+//! 5. Steps 2 to 4 repeat until the heap is empty or the entry is full.
+//!
+//! `Memory` carries hints between rounds: the turns of overtaken jobs, reserved workers, and
+//! returns. It is not replicated.
+//!
+//! [`place`] is a shortcut for new jobs without options that would overtake no other. It chooses
+//! their workers before the submit is applied, so that both entries replicate together.
 
 mod backlog;
 mod candidates;
