@@ -34,6 +34,7 @@ from ._base import (
     STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED,
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
+from ._phrases import _WORKER_STOPPED
 from ._frames import (
     Report, _checked_resources, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn,
     _without_next_step, addresses, error_text, heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
@@ -963,7 +964,7 @@ class Worker:
         """Cancels every handler, because the worker is about to exit."""
         jobs = [job for job in self._running.values() if job not in (spared or ())]
         self._has_interrupted = self._has_interrupted or bool(self._running)
-        self._interrupt(jobs, lambda _job: "its worker was stopped")
+        self._interrupt(jobs, lambda _job: _WORKER_STOPPED.text)
 
     def _interrupt(self, jobs: List[Job], reason: Callable[[Job], str]) -> None:
         """Cancels running handlers. Each attempt is reported when its handler returns, or after its `kill_after`."""
