@@ -70,7 +70,7 @@ put usr/share/doc/raftq "$repo"/{README,wire-spec}.md
 put usr/share/doc/raftq/docs "$repo"/docs/*.{md,png,svg}
 gzip -9n <"$repo/CHANGELOG.md" >usr/share/doc/raftq/changelog.gz
 printf 'Apache 2.0 (/usr/share/common-licenses/Apache-2.0) or, at your choice:\n\n' |
-    cat - "$repo/LICENSE-MIT" >usr/share/doc/raftq/copyright
+    cat - "$repo/LICENSE-MIT" <(echo) "$here/THIRD-PARTY-NOTICES" >usr/share/doc/raftq/copyright
 raftq man usr/share/man/man1
 gzip -9n usr/share/man/man1/*.1
 completions bash bash-completion/completions/raftq

@@ -59,7 +59,7 @@ pip() { "$tools/bin/pip" --quiet --disable-pip-version-check "$@"; }
 
 server_wheel() (
     cd "$work/wheel"
-    cp "$here/server/pyproject.toml" "$repo"/LICENSE-* .
+    cp "$here/server/pyproject.toml" "$here/THIRD-PARTY-NOTICES" "$repo"/LICENSE-* .
     ln -s "$repo" source
     pip install "$(grep -o 'maturin==[0-9.]*' pyproject.toml)"
     export CARGO_TARGET_DIR=$target
@@ -76,7 +76,7 @@ server_tarball() (
     cd "$work/npm"
     python3 -m zipfile --extract "$work"/out/raftq_server-*.whl "$work/unpacked"
     install "$work"/unpacked/*.data/scripts/raftq bin/raftq
-    cp "$here/server/package.json" "$repo"/LICENSE-* .
+    cp "$here/server/package.json" "$here/THIRD-PARTY-NOTICES" "$repo"/LICENSE-* .
     libc=glibc
     if grep -q musllinux "$work"/unpacked/*.dist-info/WHEEL; then libc=musl; fi
     npm pkg set "version=$version" "cpu[0]=${node_arch:-$(node -p process.arch)}" "libc[0]=$libc"

@@ -39,6 +39,7 @@ for tool in cargo dpkg-deb python3 node npm; do
     command -v "$tool" >/dev/null || die "$tool is missing: install it"
 done
 python3 -c 'import ensurepip' 2>/dev/null || die "venv is missing: apt-get install python3-venv"
+"$here/notices.py" --check
 use_toolchain "$triple" "$target"
 mkdir -p "$out"
 [ -w "$out" ] || die "$out is not writable: choose another directory"
@@ -65,7 +66,8 @@ tarball() (
     mkdir "$work/$name"
     cd "$work/$name"
     install -D -s --strip-program "${tool_prefix}strip" "$program" bin/raftq
-    install -D -m 644 -t share/doc/raftq "$repo"/{README.md,CHANGELOG.md,LICENSE-*}
+    install -D -m 644 -t share/doc/raftq "$repo"/{README.md,CHANGELOG.md,LICENSE-*} \
+        "$here/THIRD-PARTY-NOTICES"
     raftq man share/man/man1
     completions bash bash-completion/completions/raftq
     completions zsh zsh/site-functions/_raftq

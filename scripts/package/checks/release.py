@@ -85,6 +85,10 @@ class Release(unittest.TestCase):
         run("tar", "-xf", only(self.release, "raftq-server-*.tgz"), "-C", self.dir)
         for copy in ["usr/bin/raftq", "*.data/scripts/raftq", "package/bin/raftq"]:
             run("cmp", self.raftq, only(self.dir, copy))
+        notices = (PACKAGE / "THIRD-PARTY-NOTICES").read_bytes()
+        for folder in ["share/doc/raftq", "*.dist-info/licenses", "package"]:
+            self.assertTrue(only(self.dir, f"{folder}/THIRD-PARTY-NOTICES").read_bytes() == notices)
+        self.assertTrue(only(self.dir, "usr/share/doc/raftq/copyright").read_bytes().endswith(notices))
         self.assertIn("libc6 (>= 2.28)", run("dpkg-deb", "--field", deb, "Depends"))
         self.assertEqual(run("dpkg-deb", "--field", deb, "Architecture").strip(), self.debian_arch)
         manifest = json.loads((self.dir / "package/package.json").read_text())

@@ -29,6 +29,8 @@ class Debian(Case):
                      "zsh/vendor-completions/_raftq", "fish/vendor_completions.d/raftq.fish", "raftq/alerts.yml",
                      "raftq/dashboard.json", "doc/raftq/copyright", "doc/raftq/docs/service.md"]:
             self.assertGreater((self.root / "usr/share" / name).stat().st_size, 100, name)
+        notices = (PACKAGE / "THIRD-PARTY-NOTICES").read_bytes()
+        self.assertTrue((self.root / "usr/share/doc/raftq/copyright").read_bytes().endswith(notices))
         self.assertFalse((self.root / "DEBIAN/conffiles").exists())
         self.assertIn("libc6", (self.root / "DEBIAN/control").read_text())
 

@@ -48,7 +48,8 @@ package=$("$work/old/scripts/package/deb.sh" --program "$old" --version 0.3.0 --
 mv "$package" "$work/trial/old.deb"
 package=$("$here/../deb.sh" --program "$program" --out "$work")
 mv "$package" "$work/trial/new.deb"
-cp -r "$here"/../{Containerfile*,container} "$work/trial/source/scripts/package"
+cp -r "$here"/../{Containerfile*,container,THIRD-PARTY-NOTICES} "$work/trial/source/scripts/package"
+cp "$repo"/LICENSE-* "$work/trial/source"
 cp "$here/inside.sh" "$work/trial"
 printf '%s\n' "${groups[@]}" >"$work/trial/groups"
 tar -C "$work" -cf "$work/trial.tar" trial
