@@ -14,6 +14,7 @@ import { type IfStorable, fromJson, toJson } from './json.js';
 import { formatLog } from './log-format.js';
 import { META_VERSION, RELAY_TASK, readInternal, visibleMeta } from './meta.js';
 import type { FailedAttempt } from './monitor.js';
+import { NEEDS_VERSION, NOT_UNDERSTOOD, TIMED_OUT } from './phrases.js';
 import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
@@ -201,7 +202,7 @@ export function label({ id, meta }: Assignment): string {
 }
 
 export function timeoutMessage(job: Assignment): string {
-  return `timed out after ${job.timeout_ms ?? 0} ms`;
+  return `${TIMED_OUT.text}${job.timeout_ms ?? 0} ms`;
 }
 
 /** The assignment does not count the delays, but they are the attempts that used no retry. */
@@ -258,13 +259,13 @@ function taskOf(app: Registry, { meta = {} }: Assignment): Served {
   const { task: name, task_input: input = 'result' } = meta;
   if (name === undefined) throw new Final('the job names no task: submit it with --meta task=NAME');
   const task = app.tasks.get(name) ?? (name === RELAY_TASK ? RELAY : undefined);
-  if (!task?.handler) throw new Declined(`this worker does not know the task ${name}`);
+  if (!task?.handler) throw new Declined(`${NOT_UNDERSTOOD.text}know the task ${name}`);
   const version = readInternal(meta, META_VERSION) ?? '1';
   if (!(Number(version) <= task.version)) {
-    throw new Declined(`the job needs version ${version} of ${name}, not ${task.version}`);
+    throw new Declined(`${NEEDS_VERSION.text}${version} of ${name}, not ${task.version}`);
   }
   if (input !== 'result' && input !== 'results') {
-    throw new Declined(`this worker does not know the task_input ${inspect(input)}`);
+    throw new Declined(`${NOT_UNDERSTOOD.text}know the task_input ${inspect(input)}`);
   }
   return task as Served;
 }
@@ -272,7 +273,7 @@ function taskOf(app: Registry, { meta = {} }: Assignment): Served {
 function conformed({ name, schema }: Declaration, value: unknown): unknown {
   const outcome = schema ? conform(schema, value) : { value };
   if (typeof outcome !== 'string') return outcome.value;
-  throw new Declined(`this worker does not understand an argument of ${name}: ${outcome}`);
+  throw new Declined(`${NOT_UNDERSTOOD.text}understand an argument of ${name}: ${outcome}`);
 }
 
 /** Returns why the worker would leave the job to another, without starting an attempt. */

@@ -4,6 +4,7 @@ import { handlerFunction, text } from './check.js';
 import { isObject } from './error-text.js';
 import { Final, messageOf } from './errors.js';
 import { type Converted, type Stored, fromJson, toJson } from './json.js';
+import { STEP_FAILED } from './phrases.js';
 import { type StepScope, nextTurn } from './step-scope.js';
 
 const VALUE_BYTES_MAX = 64 << 10;
@@ -71,7 +72,7 @@ const failedSteps = new WeakMap<object, string>();
 /** Returns the log line that names the step of an error, if any. The web UI looks for it. */
 export function failedStepLine(error: unknown): string {
   const name = isObject(error) ? failedSteps.get(error) : undefined;
-  return name === undefined ? '' : `raftq: ${label('step', name)} failed\n`;
+  return name === undefined ? '' : `${STEP_FAILED.with(JSON.stringify(name)).text}\n`;
 }
 
 function encode(what: string, value: unknown): string {

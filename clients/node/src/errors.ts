@@ -3,6 +3,7 @@
 import type { JobInfo } from './backend.js';
 import { boolean, checked, wrong } from './check.js';
 import { type Duration, durationMs, remainingMs } from './duration.js';
+import { RETRY_AFTER } from './phrases.js';
 
 /** The longest delay that an attempt may request: 30 days. */
 const RETRY_AFTER_MS_MAX = 30 * 86_400_000;
@@ -79,7 +80,7 @@ export class RetryAfter extends Error {
     if (delayMs > RETRY_AFTER_MS_MAX) throw wrong('RetryAfter: the delay', delay, 'up to 30 days');
     const checks = { holdGroup: boolean, counts: boolean };
     const { holdGroup, counts } = checked('RetryAfter', options, checks);
-    super(`retry after ${delayMs} ms`);
+    super(`${RETRY_AFTER.text}${delayMs} ms`);
     this.delayMs = delayMs;
     this.holdGroup = holdGroup ?? false;
     this.counts = counts ?? false;

@@ -14,6 +14,7 @@ import {
   type CheckedSchedule, type CheckedSubmit, checkCombination, groupName, metaEntries, metaExcess,
   uniqueKey,
 } from './options.js';
+import { UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG } from './phrases.js';
 import { Plan, type Request, type Step } from './plan.js';
 import type { Declaration, Registry } from './registry.js';
 import { conform } from './schema.js';
@@ -213,9 +214,8 @@ async function adoptExisting(backend: Backend, plan: Plan, position: number, err
 
 /** The cluster's advice names the options of the command line. */
 function withOptionNames(message: string): string {
-  return message
-    .replace('--unique-until started', "`uniqueUntil: 'started'`")
-    .replace('`unique-for`', '`uniqueFor`');
+  const renamed = UNIQUE_UNTIL_FLAG.replacedIn(message, "`uniqueUntil: 'started'`");
+  return UNIQUE_FOR_FLAG.replacedIn(renamed, '`uniqueFor`');
 }
 
 /** Adds the outcomes of one request to `accepted`, and returns the jobs that already existed. */

@@ -19,6 +19,7 @@ import { Aborted, Final, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';
 import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
+import { PREREQUISITE, TIMED_OUT } from './phrases.js';
 import type { Registry } from './registry.js';
 import type { Grant } from './resources.js';
 import type { StepScope } from './step-scope.js';
@@ -357,7 +358,9 @@ export class MemoryQueue implements Backend, TestQueue {
       if (!entry || entry.dueMs > endMs || isDone()) return;
       this.#nowMs = Math.max(this.#nowMs, entry.dueMs);
       const failed = entry.inputs.find(({ info }) => info.status !== 'completed')?.info;
-      if (failed) this.#finish(entry, 'failed', `prerequisite ${failed.id} is ${failed.status}`);
+      if (failed) {
+        this.#finish(entry, 'failed', `${PREREQUISITE.text}${failed.id} is ${failed.status}`);
+      }
       else await this.#inContext(() => AsyncResource.bind(() => this.#attempt(entry))());
       if (entry.info.status !== 'failed') continue;
       for (const watch of this.#watches) {
@@ -472,6 +475,6 @@ export class MemoryQueue implements Backend, TestQueue {
 
 /** Classifies the errors that the test queue can have, as a cluster does. */
 function causeOf(error: string): string {
-  if (error.startsWith('timed out after ')) return 'timeout';
-  return error.startsWith('prerequisite ') ? 'prerequisite' : 'error';
+  if (TIMED_OUT.isIn(error)) return 'timeout';
+  return PREREQUISITE.isIn(error) ? 'prerequisite' : 'error';
 }

@@ -7,6 +7,7 @@ import {
 import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
+import { UNKNOWN_PARAMETER } from '../phrases.js';
 import type { Workflow } from '../workflow.js';
 import { watchFailures } from './failures.js';
 import {
@@ -110,8 +111,8 @@ export class HttpBackend implements Backend {
     for (;;) {
       const page = await read().catch((error: unknown) => {
         // Nodes up to release 0.3.0 sort only by id.
-        const unknown = 'unknown parameter `by_submission`';
-        if (!(error instanceof RaftqError && error.message.includes(unknown))) throw error;
+        const unknown = UNKNOWN_PARAMETER.with('by_submission');
+        if (!(error instanceof RaftqError && unknown.isIn(error.message))) throw error;
         query.delete('by_submission');
         return read();
       });

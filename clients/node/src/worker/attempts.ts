@@ -7,6 +7,7 @@ import {
 import { durationText } from '../duration.js';
 import type { AbortCause } from '../errors.js';
 import { JobLog } from '../job-log.js';
+import { WORKER_STOPPED } from '../phrases.js';
 import { type Grant, devicesOf } from '../resources.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS, abortAfterMs } from './lease.js';
 import type { Logged } from './live-logs.js';
@@ -361,7 +362,7 @@ export class Attempts {
     const stderr = log.text(outputBytesMax(job) - resultBytes - 1);
     if (aborted?.why === 'shutdown' && this.#isAbandoned) return this.#reporter.forget(job);
     if (aborted?.why === 'lost' || aborted?.why === 'shutdown') {
-      const error = aborted.why === 'lost' ? aborted.message : 'its worker was stopped';
+      const error = aborted.why === 'lost' ? aborted.message : WORKER_STOPPED.text;
       return this.#reporter.report(job, { error, interrupted: true }, stderr, isLeased(attempt));
     }
     // `raftq logs` shows the log directly after the result.

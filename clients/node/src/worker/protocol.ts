@@ -9,6 +9,7 @@ import {
 } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 import type { WorkerState } from '../options.js';
+import { WORKER_STOPPED } from '../phrases.js';
 import { isEmpty } from '../resources.js';
 import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
@@ -485,7 +486,7 @@ export class Protocol {
     session.after = jobs.at(-1)?.fence ?? session.after;
     if (session.isOver) return this.#giveBack(jobs, 'its worker lost contact');
     for (const job of jobs) this.#noteLease(job.lease_ms ?? ORDINARY_LEASE_MS);
-    if (this.#isStopping) this.#giveBack(jobs, 'its worker was stopped');
+    if (this.#isStopping) this.#giveBack(jobs, WORKER_STOPPED.text);
     else for (const job of jobs) this.#attempts.add(job);
     session.isBusy = assigned.length > 0 && (session.isBusy || this.#isFull());
     this.#attempts.fill();
@@ -551,7 +552,7 @@ export class Protocol {
     const response = await this.#call<Reserved>('reserve', body, { timeoutMs: GIVE_UP_MS });
     if (response instanceof RaftqError) return;
     const unreceived = response.jobs.filter(({ fence }) => BigInt(fence) > BigInt(after));
-    this.#giveBack(unreceived, 'its worker was stopped');
+    this.#giveBack(unreceived, WORKER_STOPPED.text);
     await this.#until(() => this.#reporter.isIdle, LEAVE_MS);
   }
 

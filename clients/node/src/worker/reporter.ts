@@ -5,6 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Assignment, Outcome } from '../attempt.js';
 import { type Transport, isDenial, isTemporary } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
+import { RESERVE_FIELD } from '../phrases.js';
 import { type Progress, ProgressSender } from './progress.js';
 
 // A request may have 128 reports and 4 MiB. One report, with its escapes, stays below 3 MiB.
@@ -206,7 +207,7 @@ export class Reporter {
       return results.jobs;
     } catch (error) {
       const isInvalid = error instanceof RaftqError && error.code === 'INVALID_ARGUMENT';
-      if (!refill || !isInvalid || !error.message.includes('reserve')) throw error;
+      if (!refill || !isInvalid || !RESERVE_FIELD.isIn(error.message)) throw error;
       this.#oldNodeUntil = performance.now() + OLD_NODE_MS;
       return this.#request(batch);
     }

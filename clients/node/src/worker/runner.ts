@@ -16,6 +16,7 @@ import { type Connection, Transport, isTemporary } from '../cluster/transport.js
 import { Aborted, Final, RaftqError } from '../errors.js';
 import { META_APP, readInternal } from '../meta.js';
 import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
+import { WORKER_STOPPED } from '../phrases.js';
 import type { Registry } from '../registry.js';
 import type { StepScope } from '../step-scope.js';
 import { ClusterStore } from './checkpoint-store.js';
@@ -182,7 +183,7 @@ class Runner {
 
   /** Returns an outcome if the handler must not start. */
   #unstarted(signal: AbortSignal): Outcome | undefined {
-    if (this.#isStopping) return { error: 'its worker was stopped' };
+    if (this.#isStopping) return { error: WORKER_STOPPED.text };
     return signal.aborted ? { error: 'not started' } : undefined;
   }
 
