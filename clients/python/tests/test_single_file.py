@@ -1,5 +1,6 @@
 """scripts/raftq.py and the package's core are the same code."""
 
+import ast
 import os
 import pickle
 import runpy
@@ -23,6 +24,14 @@ print(*(f"raftq._core:{name}" for name in dir(raftq._core) if not name.startswit
 print(*(f"raftq.{module.name}" for module in pkgutil.iter_modules(raftq.__path__)))
 """
 
+# What `from raftq import *` has always brought along. A further name could hide one of the program.
+FOREIGN_NAMES = """
+Any Callable Dict Iterable Iterator List Mapping Optional Sequence Set Tuple TypeVar Union
+annotations argparse atexit base64 collections contextlib contextvars datetime encodings functools
+json linecache logging math mmap msgpack os queue_module random re select selectors signal socket
+ssl struct subprocess sys tempfile threading time traceback weakref zlib
+"""
+
 
 class SingleFile(unittest.TestCase):
     def test_the_file_is_current(self):
@@ -40,6 +49,12 @@ class SingleFile(unittest.TestCase):
         self.assertEqual(
             [path for path in generate.CORE.parent.rglob("*") if path.is_symlink()], []
         )
+
+    def test_star_import_brings_no_new_foreign_name(self):
+        statements = ast.parse(generate.TARGET.read_bytes()).body
+        imports = (it for it in statements if isinstance(it, (ast.Import, ast.ImportFrom)))
+        names = {(it.asname or it.name).split(".")[0] for each in imports for it in each.names}
+        self.assertEqual({it for it in names if it[0] != "_"}, set(FOREIGN_NAMES.split()))
 
     def test_a_replaced_name_reaches_the_modules_that_use_it(self):
         with mock.patch("raftq.Connection", side_effect=OSError("replaced")):

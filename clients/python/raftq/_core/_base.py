@@ -61,8 +61,8 @@ import time
 import traceback
 import weakref
 import zlib
-from typing import (
-    Any, Callable, Dict, Generator, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple, TypeVar, Union)
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple, TypeVar, Union
+from typing import Generator as _Generator  # noqa: F401 - `from raftq import *` must not hide NumPy's Generator
 
 import msgpack
 

@@ -9,7 +9,8 @@ import socket
 import ssl
 import threading
 import time
-from typing import Any, Callable, Dict, Generator, Iterable, List, Optional, Sequence, Tuple
+from typing import Any, Callable, Dict, Iterable, List, Optional, Sequence, Tuple
+from typing import Generator as _Generator
 
 from ._base import (
     ConnectionFailed, RaftqError, _DIAL_SECONDS, _LOOKUP_SECONDS, _NAMES_MAX, _SLOW_LOOKUP_SECONDS, _TARGETS_MAX,
@@ -97,7 +98,7 @@ def _await_lookups(addresses: Sequence[str]) -> None:
         running[0].wait(_LOOKUP_SECONDS)
 
 
-def _look_up(address: str) -> Generator[_Wait, None, List[_Target]]:
+def _look_up(address: str) -> _Generator[_Wait, None, List[_Target]]:
     """Returns the current result if it comes at once, and otherwise the previous one, if there is any."""
     if literal := _literal_target(address):
         return [literal]
@@ -115,7 +116,7 @@ def _look_up(address: str) -> Generator[_Wait, None, List[_Target]]:
     raise socket.gaierror(getattr(lookup.error, "errno", None) or socket.EAI_FAIL, f"{step} failed: {reason}")
 
 
-def _open(target: _Target, sockets: List[socket.socket]) -> Generator[_Wait, None, socket.socket]:
+def _open(target: _Target, sockets: List[socket.socket]) -> _Generator[_Wait, None, socket.socket]:
     plain = socket.socket(target[0], socket.SOCK_STREAM)
     sockets.append(plain)
     plain.settimeout(0)
@@ -139,7 +140,7 @@ if hasattr(os, "register_at_fork"):
 
 
 def _open_encrypted(target: _Target, context: ssl.SSLContext,
-                    sockets: List[socket.socket]) -> Generator[_Wait, None, socket.socket]:
+                    sockets: List[socket.socket]) -> _Generator[_Wait, None, socket.socket]:
     """A node of this machine may have no certificate, and then gets a plain connection."""
     plain = yield from _open(target, sockets)
     local = is_here(plain)  # it is no socket any more once it is wrapped
@@ -168,7 +169,7 @@ def _open_encrypted(target: _Target, context: ssl.SSLContext,
     return encrypted
 
 
-_Attempt = Generator[_Wait, None, socket.socket]
+_Attempt = _Generator[_Wait, None, socket.socket]
 
 
 class _Dialer:
