@@ -321,7 +321,18 @@ export class App {
   }
 
   #transport(): Transport {
-    return new Transport(this.#connection(), (message) => this.#registry.monitor.warn(message));
+    const { monitor } = this.#registry;
+    const transport = new Transport(this.#connection(), (message) => monitor.warn(message));
+    let warnedFor: MemoryQueue | undefined;
+    transport.onRequest = () => {
+      if (!this.#testQueue || this.#testQueue === warnedFor) return;
+      warnedFor = this.#testQueue;
+      // Not for the `onError` hooks, which a test may expect to stay silent.
+      monitor.logger.warn(
+        'a job handle or listener from before app.testing() sends requests to the real cluster',
+      );
+    };
+    return transport;
   }
 
   #backend(): Backend {

@@ -41,6 +41,21 @@ test('a submit repeats the same job on the next node', async (t) => {
   assert.equal(requests.length, 4, 'the next request starts at the node that worked');
 });
 
+test('a real request beside a test queue is logged once', async (t) => {
+  const warnings: string[] = [];
+  const logger = { info: () => undefined, warn: (text: string) => void warnings.push(text) };
+  const { app, requests, task } = await setUp(t, [reject(404, 'NOT_FOUND')], { logger });
+  const earlier = app.job('ab'.repeat(16));
+  await assert.rejects(earlier.info());
+  app.testing();
+  await (await task.submit(1)).result();
+  assert.equal(warnings.length, 0);
+  for (let count = 0; count < 2; count++) await assert.rejects(earlier.info());
+  assert.equal(requests.length, 3);
+  assert.equal(warnings.length, 1);
+  assert.match(String(warnings), /real cluster/);
+});
+
 test('an error says whether the submit may have taken effect', async (t) => {
   const denied = await setUp(t, [reject(403, 'PERMISSION_DENIED'), exists]);
   await assert.rejects(denied.task.submit(1), { code: 'PERMISSION_DENIED', unknown: false });

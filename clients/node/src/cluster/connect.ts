@@ -8,7 +8,7 @@ import * as tls from 'node:tls';
 
 import { messageOf } from '../errors.js';
 import type { Credentials } from './credentials.js';
-import { lookup } from './resolver.js';
+import type { Route } from './route.js';
 
 /** Time for a connection and its handshake. */
 const CONNECT_MS = 2000;
@@ -25,6 +25,12 @@ class HandshakeClosed extends Error {
   }
 }
 
+export interface RoutedRequest extends ClientRequestArgs {
+  route: Route;
+  /** The value of `route.node` when the request was made. */
+  node: string;
+}
+
 /** Node.js's own class. nock replaces `http.ClientRequest`. */
 const OriginalRequest = (() => {
   for (let it: object | null = ClientRequest.prototype; it; it = Reflect.getPrototypeOf(it)) {
@@ -37,7 +43,7 @@ const OriginalRequest = (() => {
  * Calls `http.request`, so that instrumentation sees the request. nock and msw are bypassed: they
  * wrap the agent, and crash if it connects asynchronously.
  */
-export function newRequest(options: ClientRequestArgs): ClientRequest {
+export function newRequest(options: RoutedRequest): ClientRequest {
   const patched = request(options);
   const { agent } = patched as { agent?: { customAgent?: unknown } };
   if (agent?.customAgent !== options.agent) return patched;
@@ -81,8 +87,11 @@ async function ready<S extends net.Socket>(socket: S, event: string): Promise<S>
   }
 }
 
-function open(host: string, port: number): Promise<net.Socket> {
-  return ready(net.connect({ host, port, lookup, noDelay: true }), 'connect');
+async function open(route: Route): Promise<net.Socket> {
+  const { address: { host, port }, lookup, turn } = route;
+  const socket = await ready(net.connect({ host, port, lookup, noDelay: true }), 'connect');
+  route.connected(socket.remoteAddress, turn);
+  return socket;
 }
 
 async function handshake(socket: net.Socket, options: tls.ConnectionOptions): Promise<net.Socket> {
@@ -100,17 +109,18 @@ async function handshake(socket: net.Socket, options: tls.ConnectionOptions): Pr
   }
 }
 
-type Connect = (host: string, port: number, credentials: Credentials) => Promise<net.Socket>;
+type Connect = (route: Route, credentials: Credentials) => Promise<net.Socket>;
 
 /** Verifies the server's host name, as a browser does. */
-export const connectToUrl: Connect = async (host, port, credentials) => {
-  const socket = await open(host, port);
+export const connectToUrl: Connect = async (route, credentials) => {
+  const socket = await open(route);
+  const { host } = route.address;
   const name = net.isIP(host) ? {} : { servername: host };
   return handshake(socket, { host, ...name, secureContext: credentials.urlContext() });
 };
 
-export const connectToNode: Connect = async (host, port, credentials) => {
-  const socket = await open(host, port);
+export const connectToNode: Connect = async (route, credentials) => {
+  const socket = await open(route);
   const secureContext = credentials.tlsContext();
   if (!secureContext) return socket;
   const isLocal = isLoopback(socket);
@@ -120,7 +130,7 @@ export const connectToNode: Connect = async (host, port, credentials) => {
     if (!(error instanceof HandshakeClosed && isLocal)) throw error;
   }
   // Like the command line, use plain text with a local node that has no certificate.
-  const plain = await open(host, port);
+  const plain = await open(route);
   if (isLoopback(plain)) return plain;
   plain.destroy();
   throw new HandshakeClosed();
@@ -141,11 +151,15 @@ export class NodeAgent extends Agent {
     for (const socket of Object.values(this.freeSockets).flat()) socket?.destroy();
   }
 
+  override getName(options?: ClientRequestArgs): string {
+    return (options as RoutedRequest).node;
+  }
+
   override createConnection(
-    { host, port }: ClientRequestArgs,
+    options: ClientRequestArgs,
     done?: (error: Error | null, socket: Duplex) => void,
   ): undefined {
-    this.#connect(String(host), Number(port), this.#credentials).then(
+    this.#connect((options as RoutedRequest).route, this.#credentials).then(
       (socket) => done?.(null, socket),
       (error: unknown) => (done as (error: unknown) => void)(error),
     );

@@ -7,6 +7,7 @@ import type { Socket } from 'node:net';
 import type { Address } from './addresses.js';
 import { IDLE_MS, connectToNode, isPrivate, reset } from './connect.js';
 import type { Credentials } from './credentials.js';
+import type { Route } from './route.js';
 
 const HEAD_BYTES_MAX = 16 << 10;
 
@@ -54,9 +55,9 @@ export class DirectConnection {
     socket.setTimeout(IDLE_MS).on('timeout', () => this.isIdle && this.close());
   }
 
-  static async open(address: Address, credentials: Credentials): Promise<DirectConnection> {
-    const socket = await connectToNode(address.host, address.port, credentials);
-    return new DirectConnection(socket.unref(), address);
+  static async open(route: Route, credentials: Credentials): Promise<DirectConnection> {
+    const socket = await connectToNode(route, credentials);
+    return new DirectConnection(socket.unref(), route.address);
   }
 
   get isIdle(): boolean {

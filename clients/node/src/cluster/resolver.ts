@@ -4,7 +4,7 @@
 // crypto, zlib or files can keep that pool busy for much longer than a lease.
 
 import { ADDRCONFIG, type LookupAddress, promises as dns } from 'node:dns';
-import { type LookupFunction, isIP } from 'node:net';
+import { isIP } from 'node:net';
 
 /** Minimum time between two background lookups of a name. */
 const REFRESH_MS = 1000;
@@ -20,8 +20,8 @@ const entries = new Map<string, Entry>();
 
 async function refresh(host: string, entry: Entry): Promise<LookupAddress[]> {
   try {
-    // The same hints as in `net.connect`.
-    const hints = process.platform === 'win32' ? 0 : ADDRCONFIG;
+    // The hints of `net.connect`, which would hide 127.0.0.1 on a host that has only IPv6.
+    const hints = process.platform === 'win32' || host === 'localhost' ? 0 : ADDRCONFIG;
     return (entry.addresses = await dns.lookup(host, { all: true, hints }));
   } finally {
     entry.pending = undefined;
@@ -30,7 +30,7 @@ async function refresh(host: string, entry: Entry): Promise<LookupAddress[]> {
 }
 
 /** Returns the last known addresses, and refreshes them in the background. */
-async function resolve(host: string): Promise<LookupAddress[]> {
+export async function resolve(host: string): Promise<LookupAddress[]> {
   const entry = entries.get(host) ?? { refreshDue: 0 };
   entries.set(host, entry);
   if (!entry.addresses) return (entry.pending ??= refresh(host, entry));
@@ -51,12 +51,3 @@ export function isUnresolved(host: string): boolean {
 export async function prefetch(hosts: string[]): Promise<void> {
   await Promise.allSettled(hosts.filter((host) => !isIP(host)).map(resolve));
 }
-
-/** The `lookup` option of `net.connect`. */
-export const lookup: LookupFunction = (host, { all }, done) => {
-  resolve(host).then((addresses) => {
-    const [first] = addresses;
-    if (first && !all) done(null, first.address, first.family);
-    else done(null, addresses);
-  }, (error: unknown) => done(error as Error, []));
-};

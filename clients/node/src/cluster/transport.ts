@@ -10,6 +10,7 @@ import {
 import { type CredentialOptions, Credentials } from './credentials.js';
 import { DirectConnection, type Exchange, RESPONSE_BYTES_MAX } from './direct.js';
 import { isUnresolved, prefetch } from './resolver.js';
+import { Route } from './route.js';
 import { Semaphore } from './semaphore.js';
 
 /** Maximum concurrent requests, not counting long polls. Further requests wait in order. */
@@ -164,16 +165,20 @@ export class Transport {
   /** Resolves once every node's host name has been looked up. */
   readonly resolved: Promise<void>;
   readonly warn: (message: string) => void;
+  /** Called before each request. */
+  onRequest: (() => void) | undefined;
   readonly #connection: Connection;
   readonly #credentials: Credentials;
   readonly #agents: Agents;
   /** Separate, so that a long upload cannot take the only connection that would show a fault. */
   readonly #uploadAgents: Agents;
   readonly #permits = new Semaphore(REQUESTS_MAX);
-  readonly #direct = new Map<Address, DirectConnection | 'opening'>();
+  readonly #routes: Route[];
+  /** By `Route.node`. */
+  readonly #direct = new Map<string, DirectConnection | 'opening'>();
   /** For each long upload in flight: what takes its extra time away, and its node. */
-  readonly #uploads = new Map<() => void, Address>();
-  /** The index of the node that gets the next request. */
+  readonly #uploads = new Map<() => void, string>();
+  /** The index of the route that gets the next request. */
   #current = 0;
   /** Since when callers have aborted tries at this node, without any response from it. */
   #silentSince: number | undefined;
@@ -181,6 +186,7 @@ export class Transport {
   constructor(connection: Connection, warn: (message: string) => void) {
     this.warn = warn;
     this.#connection = connection;
+    this.#routes = connection.addresses.map((address) => new Route(address));
     this.#credentials = new Credentials(connection.credentials, warn);
     const newAgents = () => ({
       node: new NodeAgent(connectToNode, this.#credentials),
@@ -203,7 +209,8 @@ export class Transport {
 
   /** Sends further requests to the next node. */
   rotate(): void {
-    this.#current = (this.#current + 1) % this.#connection.addresses.length;
+    this.#routes[this.#current]?.advance();
+    this.#current = (this.#current + 1) % this.#routes.length;
     this.#silentSince = undefined;
   }
 
@@ -223,6 +230,7 @@ export class Transport {
 
   /** Returns the JSON response. `path` is relative to `/api/v1/`. */
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
+    this.onRequest?.();
     const { timeoutMs = this.#connection.requestMs, uploadBytes = 0, isUrgent, signal } = options;
     const slowMs = Math.floor(uploadBytes / SLOW_BYTES_PER_MS);
     const waitMs = (options.waitMs ?? 0) + slowMs;
@@ -260,21 +268,23 @@ export class Transport {
   }
 
   async #failOver(message: Message, waitMs: number, retryMs: number, deadline: number) {
-    const { addresses } = this.#connection;
     const failures = new Map<string, string>();
-    const untrusted = new Set<string>();
+    const tlsFailures = new Map<Route, number>();
+    const isUntrusted = (route: Route) => (tlsFailures.get(route) ?? 0) >= route.size;
     let unknown = false;
     let responseMs = RESPONSE_MS;
     let outageEnd: number | undefined;
     for (let tries = 0; ; tries++) {
       message.signal?.throwIfAborted();
       const index = this.#current;
-      const address = addresses[index] as Address;
+      const route = this.#routes[index] as Route;
+      const { address, node, turn } = route;
       const { token } = this.#credentials;
       const began = performance.now();
       const timeoutMs = Math.min(waitMs + responseMs, deadline - began);
-      const exchange = await this.#exchange(address, token, message, Math.max(1, timeoutMs));
-      if (this.#current === index) {
+      const exchange = await this.#exchange(route, token, message, Math.max(1, timeoutMs));
+      const isCurrent = this.#current === index && route.turn === turn;
+      if (isCurrent) {
         if (!('error' in exchange)) this.#silentSince = undefined;
         else if (message.signal?.aborted) this.#noteAborted(began, waitMs > 0);
       }
@@ -297,16 +307,18 @@ export class Transport {
       failures.set(text, isUnresolved(host) ? lookup : outcome.message);
       if ('error' in exchange && exchange.isTimeout) {
         responseMs *= 2;
-        if (timeoutMs >= waitMs + SILENT_MS) this.#noteSilent(address);
+        if (timeoutMs >= waitMs + SILENT_MS) this.#noteSilent(node);
       }
-      if ('error' in exchange && exchange.error instanceof TlsFailure) untrusted.add(text);
+      if ('error' in exchange && exchange.error instanceof TlsFailure) {
+        tlsFailures.set(route, (tlsFailures.get(route) ?? 0) + 1);
+      }
       // Concurrent requests that fail on the same node move on by one node in total.
-      if (this.#current === index) this.rotate();
+      if (isCurrent) this.rotate();
 
       const pauseMs = Math.min(PAUSE_MS * 2 ** tries, PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
       // The time for a long poll is not time for retries.
       outageEnd ??= Math.min(deadline, performance.now() + retryMs);
-      if (performance.now() + pauseMs >= outageEnd || untrusted.size === addresses.length) {
+      if (performance.now() + pauseMs >= outageEnd || this.#routes.every(isUntrusted)) {
         const reasons = [...failures].map(([node, reason]) => `${node}: ${reason}`).join('; ');
         const effect = unknown ? '; the request may have taken effect' : '';
         const summary = `no node accepted the request (${reasons})${effect}`;
@@ -325,43 +337,46 @@ export class Transport {
   }
 
   /** The kernel buffers an upload, so only other requests can tell a dead link from a slow one. */
-  #noteSilent(address: Address): void {
-    for (const [shorten, target] of this.#uploads) if (target === address) shorten();
+  #noteSilent(node: string): void {
+    for (const [shorten, target] of this.#uploads) if (target === node) shorten();
     for (const agent of Object.values(this.#uploadAgents)) agent.closeIdle();
   }
 
   /** Opens a direct connection in the background. Until it is there, requests use `node:http`. */
-  #openDirect(address: Address): void {
-    const direct = this.#direct.get(address);
-    if (direct === 'opening' || direct?.isClosed === false) return;
-    this.#direct.set(address, 'opening');
-    DirectConnection.open(address, this.#credentials).then(
-      (opened) => this.#direct.set(address, opened),
-      () => this.#direct.delete(address),
+  #openDirect(route: Route): void {
+    for (const [node, direct] of this.#direct) {
+      if (direct !== 'opening' && direct.isClosed) this.#direct.delete(node);
+    }
+    const { node } = route;
+    if (this.#direct.has(node)) return;
+    this.#direct.set(node, 'opening');
+    DirectConnection.open(route, this.#credentials).then(
+      (opened) => this.#direct.set(node, opened),
+      () => this.#direct.delete(node),
     );
   }
 
   #exchange(
-    address: Address,
+    route: Route,
     token: string | undefined,
     message: Message,
     timeoutMs: number,
   ): Promise<Exchange> {
     const { method, path, encodeBody, signal, uploadMs, isProbe, transferEnd, isFrequent } =
       message;
-    const { host, port, prefix } = address;
+    const { address: { host, port, prefix }, node } = route;
     return new Promise((resolve) => {
       const body = encodeBody();
-      const direct = isFrequent ? this.#direct.get(address) : undefined;
+      const direct = isFrequent ? this.#direct.get(node) : undefined;
       if (body && direct instanceof DirectConnection && direct.isIdle) {
         return resolve(direct.post(path, token, body, timeoutMs));
       }
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const agents = uploadMs > 0 ? this.#uploadAgents : this.#agents;
       // This precedes the timer for a new connection, whose failure would clear it.
-      const probe = isProbe ? setTimeout(() => this.#noteSilent(address), SILENT_MS) : undefined;
+      const probe = isProbe ? setTimeout(() => this.#noteSilent(node), SILENT_MS) : undefined;
       const request = newRequest({
-        host, port, method, path: `${prefix ?? ''}/api/v1/${path}`,
+        route, node, host, port, method, path: `${prefix ?? ''}/api/v1/${path}`,
         agent: prefix === undefined ? agents.node : agents.url,
         defaultPort: prefix === undefined ? 80 : 443,
         headers: body ? { 'content-type': 'application/json', 'content-length': body.length } : {},
@@ -390,7 +405,7 @@ export class Transport {
         clearTimeout(timer);
         timer = setTimeout(expire, Math.max(1, shortEnd - performance.now()));
       };
-      if (uploadMs > 0) this.#uploads.set(shorten, address);
+      if (uploadMs > 0) this.#uploads.set(shorten, node);
       if (message.isMinimal) request.setHeader('prefer', 'raftq-result');
       // Any other large body gets time for a slow link once the node has shown that this connection
       // works. The body does not wait for that, and time remains for a try at another node.
@@ -419,7 +434,7 @@ export class Transport {
         // A proxy may respond in chunks.
         const { 'content-length': length, connection } = response.headers;
         const isPlain = length !== undefined && connection !== 'close' && prefix === undefined;
-        if (isFrequent && isPlain) this.#openDirect(address);
+        if (isFrequent && isPlain) this.#openDirect(route);
         const chunks: Buffer[] = [];
         let bytes = 0;
         response.on('error', fail);
