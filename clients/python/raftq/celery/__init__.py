@@ -9,7 +9,7 @@ It supports Celery 5.6 and 5.7. See docs/celery.md.
 from celery import signals as _signals
 from kombu import transport as _transports
 
-from . import _bootstep, _retries
+from . import _bootstep, _messages, _retries
 from ._messages import MessageTooLarge
 from ._transport import Transport
 
@@ -19,4 +19,5 @@ __all__ = ["MessageTooLarge", "Transport"]
 _transports.TRANSPORT_ALIASES.setdefault("raftq", "raftq.celery:Transport")
 # A worker loads its transport before it sends this signal.
 _signals.worker_init.connect(_bootstep.install)
+_signals.before_task_publish.connect(_messages.identify)
 _signals.task_postrun.connect(_retries.submit_after_success)

@@ -1,18 +1,21 @@
 """Events, remote control and fanout exchanges, which every current subscriber receives.
 
 A broadcast is a job that never starts, and that cancels its predecessor. Its payload is a list of
-messages. Subscribers follow the queue with WATCH.
+messages. Subscribers follow the queue with WATCH. An event, command or reply that exceeds a job is
+compressed, and then split into parts if necessary.
 """
 
 from __future__ import annotations
 
 import collections
 import functools
+import hashlib
 import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from kombu.compression import compress
 from kombu.utils import json
 
 from .._core import (
@@ -25,11 +28,10 @@ from .._core import (
     Client,
     RaftqError,
     _warn,
-    new_job_id,
     submit_body,
 )
 from ._cluster import Cluster, in_background
-from ._messages import Envelope, check_size, encode
+from ._messages import NONCE, Envelope, check_size, encode
 
 EVENTS, BROADCASTS, REPLIES = "celery.events", "celery.broadcasts", "celery.replies"
 # The cluster also keeps every job for 5 s. A subscriber that lags beyond both misses messages.
@@ -48,6 +50,11 @@ BATCH_PAUSE_S = 0.1
 # A batch of events is dropped after an outage of this length.
 EVENTS_TIMEOUT_S = 50.0
 FLUSH_S = 2.0
+# Quoting at most doubles a part.
+PART_BYTES = JOB_BYTES_MAX // 2 - 1024
+# No binding matches these properties, so a subscriber of 0.5.0 skips a part.
+UNROUTABLE = {"delivery_info": {"exchange": None, "routing_key": ""}}
+INCOMPLETE_MESSAGES_MAX = 256
 
 Listener = Callable[[Envelope], None]
 
@@ -66,22 +73,23 @@ class Broadcaster:
         self._sender: threading.Thread | None = None
         self._listeners: dict[str, set[Listener]] = {}  # of each queue that a thread follows
 
-    def publish(self, queue: str, envelope: Envelope) -> None:
+    def publish(self, queue: str, envelope: Envelope, is_housekeeping: bool) -> None:
         if queue == REPLIES and (token := self._cluster.settings.token):
             envelope = {**envelope, "body": _masked(envelope["body"], token)}
-        message = encode(envelope)
-        check_size(b"[%b]" % message)
+        messages = _fitted(envelope) if is_housekeeping else [encode(envelope)]
+        check_size(b"[%b]" % messages[0])
         if queue != EVENTS or not self.buffers_events:
             try:
-                self._submit(queue, [message])
+                for message in messages:
+                    self._submit(queue, [message])
             except RaftqError as error:
                 if not error.is_final():  # kombu repeats a command silently, and without a limit.
                     _warn(f"celery publish {queue}", f"cannot publish to queue {queue}: {error}")
                 raise
             return
         with self._lock:
-            self._events.append(message)
-            self._event_bytes += len(message)
+            self._events.extend(messages)
+            self._event_bytes += sum(map(len, messages))
             while self._event_bytes > BUFFERED_BYTES_MAX:
                 self._event_bytes -= len(self._events.popleft())
                 _warn("celery events", "dropping Celery's oldest events: the buffer is full")
@@ -114,7 +122,8 @@ class Broadcaster:
         self._check_retention_once()
         payload = b"[%b]" % b",".join(messages)
         options = {"delay_ms": NEVER_MS, "unique": "latest", "replace": True}
-        body = submit_body(new_job_id(), queue, None, payload, options)
+        # The payload has a nonce, so only a repeated publish has the same id.
+        body = submit_body(hashlib.sha256(payload).digest()[:16], queue, None, payload, options)
         self._cluster.client.call(SUBMIT_JOB, body, timeout)
 
     def _check_retention(self) -> None:
@@ -173,6 +182,24 @@ class Broadcaster:
             return queue in self._listeners
 
 
+def _fitted(envelope: Envelope) -> list[bytes]:
+    """Returns messages that each fit a job. Every release can read kombu's compression."""
+    message = encode(envelope)
+    if len(message) + 2 > JOB_BYTES_MAX and "compression" not in envelope["headers"]:
+        body, method = compress(envelope["body"], "zlib")
+        headers = {**envelope["headers"], "compression": method}
+        message = encode({**envelope, "body": body, "headers": headers})
+    if len(message) + 2 <= JOB_BYTES_MAX:
+        return [message]
+    text, starts = message.decode("latin-1"), range(0, len(message), PART_BYTES)
+    part = {
+        "properties": UNROUTABLE,
+        "part_of": envelope["properties"][NONCE],
+        "count": len(starts),
+    }
+    return [encode({**part, "start": at, "body": text[at : at + PART_BYTES]}) for at in starts]
+
+
 def _masked(body: str | bytes, token: str) -> str | bytes:
     """Hides the token in the URLs that `inspect conf` quotes. msgpack and pickle store lengths."""
     secret, mask = f":{token}@", f":{'*' * len(token.encode())}@"
@@ -193,6 +220,7 @@ class _Feed:
         self._client, self._queue, self._position = client, queue, position
         self._commit_index = 0  # as last seen
         self._polls_until = 0.0
+        self._parts: dict[str, dict[int, str]] = {}  # by message and start
 
     def poll(self) -> Iterator[Envelope]:
         before, page = self._position, self._watch()
@@ -200,7 +228,8 @@ class _Feed:
             is_new = event["change"]["what"] == "submitted"
             payload = self._payload(event["change"]["job"]) if is_new else b"[]"
             self._position = event["position"]
-            yield from json.loads(payload)
+            for message in json.loads(payload):
+                yield from self._joined(message) if "part_of" in message else [message]
         self._position = page["next"]
         is_current = self._position["index"] > self._commit_index
         if not page["events"] and (is_current or self._position == before):
@@ -208,6 +237,17 @@ class _Feed:
             time.sleep(POLL_PAUSE_S if self._queue == BROADCASTS else 0)
             # This also moves to the leader, in case the node is cut off.
             self._commit_index = self._client.status()["commit_index"]
+
+    def _joined(self, part: dict[str, Any]) -> Iterator[Envelope]:
+        """Yields the whole message if this is its last missing part."""
+        parts = self._parts.setdefault(part["part_of"], {})
+        parts[part["start"]] = part["body"]
+        if len(parts) == part["count"]:
+            del self._parts[part["part_of"]]
+            yield json.loads("".join(parts[at] for at in sorted(parts)).encode("latin-1"))
+        elif len(self._parts) > INCOMPLETE_MESSAGES_MAX:
+            del self._parts[next(iter(self._parts))]
+            _warn(f"celery feed {self._queue}", f"missed part of a message in queue {self._queue}")
 
     def _watch(self) -> dict[str, Any]:
         body = {"queue": self._queue, "after": self._position}

@@ -16,19 +16,30 @@ from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport.base import StdChannel
 from kombu.utils import json
 
-from .._core import Report, _warn
+from .._core import PERMISSION_DENIED, RaftqError, Report, _warn
 from . import _history, _jobs, _retries, _routing
 from ._broadcasts import BROADCASTS, EVENTS, REPLIES
-from ._cluster import kombu_errors
+from ._cluster import in_background, kombu_errors
 from ._consumer import JobConsumer
 from ._intake import Delivery
-from ._messages import REVOKED, Envelope, decoded_body, task_fields, to_message, valid_name
+from ._messages import (
+    NONCE,
+    REVOKED,
+    Envelope,
+    decoded_body,
+    identify,
+    task_fields,
+    to_message,
+    valid_name,
+)
 from ._routing import Binding
 
 if TYPE_CHECKING:
     from ._transport import Transport
 
-TRANSIENT = 1  # the delivery mode of Celery's events
+TRANSIENT = 1  # a delivery mode
+# The key of a broadcast that lists the queues that got its message as a job.
+QUEUED = "queued"
 UNDRAINED_BROADCASTS_MAX = 10_000
 CLOSE_S = 5.0
 NOT_DURABLE = (
@@ -39,13 +50,17 @@ NOT_DURABLE = (
 Callback = Callable[[Any], object]
 
 
-def _feed(exchange: str, kind: str | None, is_event: bool) -> str | None:
-    """Returns the queue that carries an exchange's messages, if they are broadcasts."""
+def _feed(exchange: str, kind: str | None) -> str | None:
+    """Returns the queue that carries an exchange's messages, if they are all broadcasts."""
     if exchange.endswith(".pidbox") and exchange.startswith("reply."):
         return REPLIES
     if exchange.endswith(".pidbox") or kind == "fanout":
         return BROADCASTS
-    return EVENTS if kind == "topic" and is_event else None
+    return None
+
+
+def _is_events(exchange: str, kind: str | None) -> bool:
+    return kind == "topic" and _routing.is_event_exchange(exchange)
 
 
 class _Subscription:
@@ -67,7 +82,8 @@ class _Subscription:
     def _receive(self, envelope: Envelope) -> None:
         route = envelope["properties"]["delivery_info"]
         exchange, key = route["exchange"], route["routing_key"]
-        if not any(it.exchange == exchange and it.matches(key) for it in self._bindings):
+        queues = {it.queue for it in self._bindings if it.exchange == exchange and it.matches(key)}
+        if all(it in envelope.get(QUEUED, ()) and self._channel.takes_jobs(it) for it in queues):
             return
         if self._room.acquire(blocking=False):
             message = to_message(envelope, self._channel, str(uuid.uuid4()))
@@ -92,6 +108,8 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._consumers: dict[str, str] = {}  # the queue of each consumer tag
         self._subscriptions: dict[str, _Subscription] = {}  # by queue
         self._jobs: JobConsumer | None = None
+        self._optional_jobs: dict[str, JobConsumer] = {}  # by queue
+        self._renewals: dict[str, threading.Event] = {}  # by queue; set to stop one
         # By delivery tag. The intake keeps a delivery alive until it is reported.
         self.deliveries: weakref.WeakValueDictionary[str, Delivery] = weakref.WeakValueDictionary()
         # A Celery worker replaces these.
@@ -114,8 +132,8 @@ class Channel(StdChannel):  # type: ignore[misc]
         self.connection = None
         self.transport.channels.remove(self)
         if self.transport.pid == os.getpid():  # A forked child leaves its parent's jobs alone.
-            for subscription in self._subscriptions.values():
-                subscription.close()
+            for queue in {*self._subscriptions, *self._optional_jobs, *self._renewals}:
+                self._stop_listening(queue)
             if self._jobs and self._jobs.hostname:  # The worker's step closes them.
                 self._jobs.pause()
             elif self._jobs:
@@ -148,9 +166,17 @@ class Channel(StdChannel):  # type: ignore[misc]
         bindings.add(binding := self._router.binding(queue, exchange, routing_key))
         if binding.is_fanout() and queue not in self.transport.temporary_queues:
             _warn(f"celery fanout {queue}", NOT_DURABLE.format(queue, exchange))
-        if _feed(exchange, None, False) == REPLIES and queue not in self._subscriptions:
+        if _feed(exchange, None) == REPLIES and queue not in self._subscriptions:
             # Celery sends a command before it starts to consume the replies.
             self._subscriptions[queue] = _Subscription(self, bindings, {REPLIES})
+        self._store_declared(queue, {binding})
+
+    def _store_declared(self, queue: str, bindings: set[Binding], has_acks: bool = False) -> None:
+        cluster, is_temporary = self.transport.cluster, queue in self.transport.temporary_queues
+        for it in bindings:
+            if not _feed(it.exchange, it.type) and not _is_events(it.exchange, it.type):
+                is_topic = it.type == "topic"
+                self._router.store_declared(cluster, it, is_temporary, has_acks and is_topic)
 
     @kombu_errors()
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
@@ -173,8 +199,7 @@ class Channel(StdChannel):  # type: ignore[misc]
     def after_reply_message_received(self, queue: str) -> None:
         self._router.bindings.pop(queue, None)
         self.transport.temporary_queues.discard(queue)
-        if subscription := self._subscriptions.pop(queue, None):
-            subscription.close()
+        self._stop_listening(queue)
 
     # Publishing.
 
@@ -188,8 +213,8 @@ class Channel(StdChannel):  # type: ignore[misc]
         properties: dict[str, Any] | None = None,
     ) -> Envelope:
         properties = {} if properties is None else properties
-        # kombu passes the same dictionary when it retries, so this identifies the publication.
-        properties.setdefault("raftq_nonce", os.urandom(12).hex())
+        if NONCE not in properties:  # kombu passes the same dictionary when it retries.
+            identify(properties)
         properties.setdefault("priority", priority or 0)
         return {
             "body": body,
@@ -209,21 +234,50 @@ class Channel(StdChannel):  # type: ignore[misc]
         if not exchange:
             _jobs.publish(cluster, valid_name(key), message)
             return
-        is_event = properties.get("delivery_mode") == TRANSIENT and not task_fields(message)
-        feed = _feed(exchange, self._router.types.get(exchange), is_event)
-        bindings = set() if feed else self._router.route(cluster, exchange, key)
-        if feed or any(binding.type == "fanout" for binding in bindings):
-            if feed == BROADCASTS and exchange.endswith(".pidbox"):
+        kind, broadcast = self._router.types.get(exchange), self.transport.broadcaster.publish
+        if feed := _feed(exchange, kind):
+            is_control = exchange.endswith(".pidbox")
+            if feed == BROADCASTS and is_control:
                 _jobs.revoke(cluster, decoded_body(message))
-            self.transport.broadcaster.publish(feed or BROADCASTS, message)
-        elif bindings:
-            for queue in sorted({binding.queue for binding in bindings}):
+            return broadcast(feed, message, is_control)
+        is_task = bool(task_fields(message))
+        is_event = not is_task and _is_events(exchange, kind)
+        if kind == "topic" and properties.get("delivery_mode") == TRANSIENT and not is_task:
+            # Consumers with `no_ack` rely on this broadcast, which needs no token for their queue.
+            bindings = set() if is_event else self._router.route_transient(cluster, exchange, key)
+            queued = self._publish_if_permitted(message, {it.queue for it in bindings})
+            return broadcast(EVENTS, {**message, QUEUED: queued} if queued else message, is_event)
+        bindings, others = self._router.route(cluster, exchange, key)
+        if any(binding.type == "fanout" for binding in bindings):
+            broadcast(BROADCASTS, message, False)
+        elif queues := {binding.queue for binding in bindings or others}:
+            for queue in sorted(queues):
                 _jobs.publish(cluster, valid_name(queue), message)
-        elif task_fields(message):  # AMQP drops a message without a route, but a task is valuable.
+            extra = {binding.queue for binding in others}
+            implied = self._router.binding(key, exchange, key)
+            if not is_task and implied.is_implied() and key not in queues:
+                extra.update([key] if _jobs.has_workers(cluster, valid_name(key)) else [])
+            self._publish_if_permitted(message, extra - queues)
+        elif is_event:
+            broadcast(EVENTS, message, True)
+        elif is_task:  # AMQP drops a message without a route, but a task is valuable.
             raise OperationalError(
                 f"no queue is bound to exchange {exchange!r} with routing key {key!r}: "
                 "name the task's queue, or start a worker that consumes it"
             )
+
+    def _publish_if_permitted(self, message: Envelope, queues: set[str]) -> list[str]:
+        """Returns those that got it. The message has another route, which has to keep working."""
+        queued = []
+        for queue in sorted(queues):
+            try:
+                _jobs.publish(self.transport.cluster, valid_name(queue), message)
+                queued.append(queue)
+            except RaftqError as error:
+                if error.code != PERMISSION_DENIED:
+                    raise
+                _warn(f"celery publish {queue}", f"queue {queue} misses a message: {error}")
+        return queued
 
     # Consuming.
 
@@ -235,32 +289,66 @@ class Channel(StdChannel):  # type: ignore[misc]
         self, queue: str, no_ack: bool, callback: Callback, consumer_tag: str, **_: object
     ) -> str:
         bindings = self._router.bindings.get(queue, set())
-        feeds = {binding: _feed(binding.exchange, binding.type, no_ack) for binding in bindings}
+        feeds = {it: _feed(it.exchange, it.type) for it in bindings}
+        if no_ack:
+            feeds.update({it: EVENTS for it in bindings if it.type == "topic" and not feeds[it]})
+        events = {it for it in bindings if _is_events(it.exchange, it.type)}
         is_durable = queue not in self.transport.temporary_queues
         for binding, feed in feeds.items():
             if binding.is_fanout() or is_durable and not feed:
-                _routing.store(self.transport.cluster, binding)
-        if names := {feed for feed in feeds.values() if feed}:
+                self._router.store_consumed(self.transport.cluster, binding)
+        if names := {feed for feed in feeds.values() if feed} | ({EVENTS} if events else set()):
             if queue not in self._subscriptions:
                 self._subscriptions[queue] = _Subscription(self, bindings, names)
             self._subscriptions[queue].callback = callback
+        jobs = None
         if not feeds or None in feeds.values():
-            self.jobs.is_intermittent |= no_ack and not is_durable
-            self.jobs.add(valid_name(queue), functools.partial(self._deliver, callback, no_ack))
+            jobs = self.jobs
+        elif any(feeds[it] == EVENTS for it in bindings - events):
+            jobs = JobConsumer(self.transport.cluster, self.transport.inbox)
+            jobs = self._optional_jobs.setdefault(queue, jobs)
+            jobs.is_optional = True
+        if jobs and bindings and not is_durable and queue not in self._renewals:
+            self._store_declared(queue, bindings, not no_ack)
+            in_background(self._renew, queue, not no_ack, stop := threading.Event())
+            self._renewals[queue] = stop
+        if jobs:
+            jobs.is_intermittent |= no_ack and not is_durable
+            jobs.add(valid_name(queue), functools.partial(self._deliver, callback, no_ack))
         self._consumers[consumer_tag] = queue
         return consumer_tag
+
+    def takes_jobs(self, queue: str) -> bool:
+        jobs = self._optional_jobs.get(queue)
+        return jobs is None or jobs.has_queues()
+
+    def _renew(self, queue: str, has_acks: bool, stop: threading.Event) -> None:
+        while not stop.wait(_routing.RENEWAL_S):
+            try:
+                self._store_declared(queue, set(self._router.bindings.get(queue, ())), has_acks)
+            except RaftqError as error:
+                _warn("celery bindings", f"cannot renew the bindings of queue {queue}: {error}")
 
     def basic_cancel(self, consumer_tag: str, **_: object) -> None:
         queue = self._consumers.pop(consumer_tag, None)
         if queue is None or self.closed or self.transport.pid != os.getpid():
             return
-        if subscription := self._subscriptions.pop(queue, None):
-            subscription.close()
+        self._stop_listening(queue)
         if self._jobs:
             self._jobs.remove(valid_name(queue))
 
+    def _stop_listening(self, queue: str) -> None:
+        if subscription := self._subscriptions.pop(queue, None):
+            subscription.close()
+        if renewal := self._renewals.pop(queue, None):
+            renewal.set()
+        if jobs := self._optional_jobs.pop(queue, None):
+            jobs.close(CLOSE_S)
+
     @kombu_errors()
     def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> Any:
+        if queue in self.transport.temporary_queues:  # This renews them.
+            self._store_declared(queue, self._router.bindings.get(queue, set()))
         messages: list[Any] = []
         while not messages and (delivery := self.jobs.get(valid_name(queue))):
             self._deliver(messages.append, no_ack, delivery)
@@ -288,13 +376,14 @@ class Channel(StdChannel):  # type: ignore[misc]
         job, tag = delivery.job, str(delivery.job.fence)
         attempt = {"job": job.id.hex(), "fence": job.fence, "queue": job.queue}
         try:
-            message = to_message(json.loads(delivery.payload), self, tag)
+            envelope = json.loads(delivery.payload)
+            message = to_message(envelope, self, tag)
         except Exception as error:
             delivery.finish(Report(error=f"not a kombu message: {error!r}", final=True))
             return False
         message.properties[_retries.ATTEMPT] = {**attempt, "can_postpone": job._can_postpone}
-        message.delivery_info["redelivered"] = delivery.is_redelivered
-        if _retries.delay_ms(message.headers) > _history.SKEW_MS:
+        message.delivery_info["redelivered"] = delivery.redeliveries > 0
+        if _retries.stored_delay_ms(envelope) > _history.SKEW_MS:
             message.headers["eta"] = None  # The cluster decides, as after `raftq run-now`.
         if REVOKED in job.meta:
             if not self.discards_revoked(job.meta["task"]):

@@ -20,6 +20,7 @@ from ._intake import Delivery, Intake
 DEFAULT_SLOTS = 256
 GET_POLL_S = 0.2
 UNDRAINED_S = 0.5
+ONLY_TRANSIENT = "this consumer of queue %s gets only transient messages, and the others wait: %s"
 
 Callback = Callable[[Delivery], bool]
 
@@ -36,6 +37,8 @@ class JobConsumer:
         self.is_intermittent = False
         # Stops consuming an added queue that the token does not permit.
         self.on_forbidden: Callable[[str], None] = self.remove
+        # Set if the queue also gets broadcasts, for which its consumer needs no worker's token.
+        self.is_optional = False
         self._slots = DEFAULT_SLOTS
         self._callbacks: dict[str, Callback] = {}  # by queue
         self._current: list[Intake] = []
@@ -52,6 +55,9 @@ class JobConsumer:
             for delivery in self.deliveries():
                 if delivery.job.queue == queue and not delivery.is_delivered:
                     delivery.release()
+
+    def has_queues(self) -> bool:
+        return bool(self._callbacks)
 
     def set_slots(self, count: int) -> None:
         slots = min(count or DEFAULT_SLOTS, WORKER_SLOTS_MAX)
@@ -165,6 +171,9 @@ class JobConsumer:
             if intake not in self._current:
                 return
             self._current.remove(intake)
+            if self.is_optional:
+                log.warning(ONLY_TRANSIENT, *intake.queues, error or "its worker was drained")
+                return self.pause()
             if not isinstance(error, RaftqError):
                 raise error or WorkerShutdown(0)  # after `raftq worker drain`
             added = intake.queues - self._permitted

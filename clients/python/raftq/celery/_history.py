@@ -31,7 +31,7 @@ def restore(delivery: Delivery) -> None:
     retry, started = cursors.get(_retries.CURSOR), cursors.get(STARTED)
     if retry:
         delivery.payload = retry["value"]
-        delivery.is_redelivered = delivery.job.attempt > retry["attempt"] + 1
+        delivery.redeliveries = max(0, delivery.job.attempt - retry["attempt"] - 1)
     if started and started["version"] > (retry["version"] if retry else 0):
         delivery.is_orphan = _is_lost_since(delivery, started["version"])
     elif retry and (delay := _delay_ms(retry)) > SKEW_MS:
@@ -52,7 +52,7 @@ def _cursors(delivery: Delivery) -> dict[str, Any]:
 
 
 def _delay_ms(retry: dict[str, Any]) -> int:
-    return _retries.delay_ms(json.loads(retry["value"])["headers"])
+    return _retries.stored_delay_ms(json.loads(retry["value"]))
 
 
 def _is_lost_since(delivery: Delivery, fence: int) -> bool:
@@ -77,7 +77,7 @@ class StartRecorder:
         """Precedes a task that could take the worker with it. Releases an ended attempt."""
         job, client = delivery.job, delivery.cluster.worker_client
         try:
-            if delivery.is_redelivered:  # Otherwise the cluster would take it for prefetched.
+            if delivery.redeliveries:  # Otherwise the cluster would take it for prefetched.
                 client.progress(job.id, job.fence, 0, "started", START_WAIT_S)
             if with_cursor:
                 _save_started(delivery, START_WAIT_S)

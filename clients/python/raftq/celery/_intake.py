@@ -29,8 +29,8 @@ class Delivery:
     def __init__(self, intake: Intake, job: Job) -> None:
         self.job, self.cluster, self._intake = job, intake.cluster, intake
         self._lease_s = job._lease_ms / 1000
-        # The message to deliver, and whether an earlier attempt may have delivered it.
-        self.payload, self.is_redelivered = job.payload, job.attempt > 1
+        # The message to deliver, and how many earlier attempts may have delivered it.
+        self.payload, self.redeliveries = job.payload, job.attempt - 1
         # Whether a lost worker had already acknowledged and started the task.
         self.is_orphan = False
         # Its progress: kombu has the message, Celery has called the pool, the task may be running.

@@ -12,7 +12,17 @@ from .. import _core
 from .._core import JOB_BYTES_MAX, SUBMIT_JOB, TRY_SECONDS, RaftqError, Refused, log, submit_body
 from . import _retries
 from ._cluster import Cluster
-from ._messages import REVOKED, Envelope, check_size, encode, eta_ms, hashed_id, job_id, task_fields
+from ._messages import (
+    NONCE,
+    REVOKED,
+    Envelope,
+    check_size,
+    encode,
+    eta_ms,
+    hashed_id,
+    job_id,
+    task_fields,
+)
 
 PRIORITY_MAX = 9
 # How often a job is retried after it has lost its process. Every other failure is final.
@@ -25,9 +35,13 @@ UPLOAD_MAX_S = 30.0
 def publish(cluster: Cluster, queue: str, envelope: Envelope) -> None:
     fields = task_fields(envelope)
     payload = check_size(encode(envelope))
+    if fields.get("eta") and "eta" not in envelope["headers"]:
+        # Protocol 1 has it in the body, which only Celery may deserialize in a worker.
+        with_eta = encode({**envelope, "eta": str(fields["eta"])})
+        payload = with_eta if len(with_eta) <= JOB_BYTES_MAX else payload
     options = _options(cluster, envelope, fields)
     # Stays the same when kombu repeats this call, so that the message is stored once.
-    spare_id = hashed_id(envelope["properties"]["raftq_nonce"], queue)
+    spare_id = hashed_id(envelope["properties"][NONCE], queue)
     submit_spare = partial(_upload, cluster, submit_body(spare_id, queue, None, payload, options))
     if _retries.save(cluster, queue, envelope, fields, payload, submit_spare):
         return
@@ -83,6 +97,17 @@ def counts(cluster: Cluster, queue: str) -> tuple[int, int]:
     return 0, 0
 
 
+def has_workers(cluster: Cluster, queue: str) -> bool:
+    """A token that is limited to some queues sees none."""
+    try:
+        served = [each["serves"] for each in cluster.client.workers() if each["state"] == "live"]
+    except Refused as error:
+        if error.code != _core.PERMISSION_DENIED:
+            raise
+        return False
+    return any(isinstance(each, dict) and queue in each.get("payloads", ()) for each in served)
+
+
 def purge(cluster: Cluster, queue: str) -> int:
     """Cancels as many pending jobs as there are now, so that it ends under a steady load."""
     _, pending = counts(cluster, queue)
@@ -128,7 +153,7 @@ def _notice(job: dict[str, Any], task_id: object) -> dict[str, Any]:
     envelope, meta = json.loads(job["body"]["payload"]), {**job["options"]["meta"], REVOKED: "1"}
     envelope[REVOKED] = envelope.pop("body")
     envelope["headers"].update(id=str(task_id), expires=None)
-    envelope["properties"].pop("raftq_nonce", None)  # This makes room for the new key.
+    envelope["properties"].pop(NONCE, None)  # This makes room for the new key.
     options = {"priority": PRIORITY_MAX, "meta": meta, "setup": job["options"].get("setup")}
     own_id = hashed_id(REVOKED, job["id"].hex(), str(job["attempt"]))
     return {"job_id": own_id, "queue": job["queue"], "payload": encode(envelope), **options}

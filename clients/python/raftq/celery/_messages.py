@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
+import os
 import re
 from typing import Any
 
@@ -22,10 +23,17 @@ Envelope = dict[str, Any]
 NAME_CHARS_MAX = 64
 # Marks a job that only announces a revoked task: a key of its metadata, and the key of its body.
 REVOKED = "celery_revoked"
+# The property that is the same in every try of one publication, and in no other.
+NONCE = "raftq_nonce"
 
 
 class MessageTooLarge(EncodeError, ValueError):  # type: ignore[misc]
     """A message exceeds the size limit of a job."""
+
+
+def identify(properties: dict[str, Any], **_: object) -> None:
+    """Also handles `before_task_publish`, since Celery 5.7 copies the properties for each try."""
+    properties[NONCE] = os.urandom(12).hex()
 
 
 def encode(envelope: Envelope) -> bytes:
@@ -54,7 +62,7 @@ def to_message(envelope: Envelope, channel: object, tag: str) -> Any:
     """Builds a message from decoded JSON. Raises an exception if that has the wrong shape."""
     body = envelope[REVOKED if REVOKED in envelope else "body"]
     merged = {**envelope["properties"], "delivery_tag": tag}
-    merged.pop("raftq_nonce", None)  # A message that is published again needs a new one.
+    merged.pop(NONCE, None)  # A message that is published again needs a new one.
     merged["delivery_info"] = dict(merged["delivery_info"])
     return kombu.Message(
         body=base64.b64decode(body) if envelope.get("base64") else body.encode(),

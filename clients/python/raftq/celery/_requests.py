@@ -38,6 +38,16 @@ RESULT_BYTES_MAX = 1024
 SUCCEEDED = b"its process was lost after the task had succeeded"
 RETRIED = b"retried as a new job with the same celery_id"
 VERDICTS = {"task-succeeded": SUCCEEDED, "task-retried": RETRIED}
+IMMEDIATE_REQUEUES = 5
+REQUEUE_STEP_MS = 5
+# With this, the 1,000 delays that a job may have last for 15 hours.
+REQUEUE_DELAY_MS_MAX = 60_000
+
+
+def _requeue_delay_ms(redeliveries: int) -> int:
+    """Grows with the square, so that it stays a small part of the time that the task has waited."""
+    excess = max(0, redeliveries + 1 - IMMEDIATE_REQUEUES)
+    return min(REQUEUE_STEP_MS * excess * excess, REQUEUE_DELAY_MS_MAX)
 
 
 def _worker_lost(message: str) -> Any:
@@ -233,7 +243,8 @@ class Execution:
             if output := VERDICTS.get(self._verdict):
                 return delivery.finish(Report(output))
         is_crash = isinstance(error, (exceptions.WorkerLostError, exceptions.TimeLimitExceeded))
-        if self._wants_requeue and is_crash and not delivery.job.retries_left:
+        uses_attempt = is_crash or not delivery.job._can_postpone
+        if self._wants_requeue and uses_attempt and not delivery.job.retries_left:
             self._store_failure(error)  # Celery expects another delivery, and has stored nothing.
         delivery.finish_later(functools.partial(self._failure_report, error, traceback, is_crash))
 
@@ -257,7 +268,8 @@ class Execution:
         if isinstance(error, exceptions.Ignore):
             return Report(b"ignored or replaced")
         if self._wants_requeue and not is_crash and job._can_postpone:
-            return Report(b"", stderr, text, retry_after_ms=0)
+            delay_ms = _requeue_delay_ms(self._delivery.redeliveries)
+            return Report(b"", stderr, text, retry_after_ms=delay_ms)
         return Report(b"", stderr, text, final=not self._wants_requeue)
 
     def _store_failure(self, error: BaseException) -> None:

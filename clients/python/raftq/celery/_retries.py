@@ -28,6 +28,10 @@ def delay_ms(fields: dict[str, Any]) -> int:
     return max(0, (eta_ms(fields) or 0) - int(time.time() * 1000))
 
 
+def stored_delay_ms(envelope: Envelope) -> int:
+    return delay_ms(envelope if "eta" in envelope else envelope["headers"])
+
+
 def cursor_body(job: bytes, fence: int, name: str, value: bytes) -> dict[str, Any]:
     cursor = {"operation": "save_cursor", "name": name, "value": value, "version": fence}
     return {"job": job, "fence": fence, **cursor}

@@ -1,26 +1,46 @@
 """Exchanges and bindings.
 
-A publisher routes by the bindings that it has declared itself, and by those that consumers have
+A publisher routes by the bindings that it has declared itself, and by those that others have
 stored in the cluster. The default exchange, which most applications use, needs neither.
 """
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import json
+import math
 import re
 import time
-from typing import NamedTuple
+from collections.abc import Iterator
+from typing import Any, NamedTuple
 
-from .._core import NOT_FOUND, RaftqError, Refused, log
+from celery._state import _get_active_apps
+
+from .._core import NOT_FOUND, RaftqError, Refused, _warn, log
 from ._cluster import Cluster
 from ._messages import hashed_id
 
 TYPES = frozenset({"direct", "topic", "fanout"})
-# Stored bindings are jobs of this queue that never start. Those of an exchange form a batch, so
-# that listing them does not scan other jobs.
+# Stored bindings are jobs of this queue that never start. Those of one exchange and kind form a
+# batch, so that listing them does not scan other jobs.
 QUEUE = "celery.bindings"
+# Consumers of durable queues store the first kind. It is the only one that 0.5.0 reads, which
+# would let the others displace an implied binding, and never expire.
+KINDS = CONSUMED, DECLARED = "exchange", "declared"
 BINDINGS_MAX = 10_000
-CACHE_S = 5.0
+DECLARED_MAX = 1_000
+# The binding of an `auto_delete` queue expires unless a consumer renews it.
+TEMPORARY_S, RENEWAL_S = 900.0, 300.0
+# Only a longer list is cached, since a publisher misses new bindings meanwhile.
+UNCACHED_MAX, CACHE_S = 100, 5.0
+DEFAULT_EVENT_EXCHANGE = "celeryev"
+
+
+def is_event_exchange(exchange: str) -> bool:
+    """A connection does not know its application, so this asks all those of the process."""
+    configured = (app.conf.event_exchange for app in list(_get_active_apps()) if app.configured)
+    return exchange == DEFAULT_EVENT_EXCHANGE or exchange in configured
 
 
 class Binding(NamedTuple):
@@ -44,63 +64,152 @@ class Binding(NamedTuple):
         return self.type == "direct" and self.exchange == self.key == self.queue
 
 
+class Stored(NamedTuple):
+    binding: Binding
+    job: bytes
+    # Whether a consumer that acknowledges has stored it. Others read transient messages elsewhere.
+    is_acknowledged: bool
+    expiry: float  # in Unix time
+
+
 class Router:
     """The exchanges and bindings of one connection."""
 
     def __init__(self) -> None:
         self.types: dict[str, str] = {}
         self.bindings: dict[str, set[Binding]] = {}  # by queue
-        self._cache: dict[str, tuple[float, set[Binding]]] = {}  # by exchange, with the expiry
+        self._cache: dict[bytes, tuple[float, list[Stored]]] = {}  # by batch, with the expiry
 
     def binding(self, queue: str, exchange: str, key: str) -> Binding:
         return Binding(exchange, self.types.get(exchange, "direct"), key or "", queue)
 
-    def route(self, cluster: Cluster, exchange: str, key: str) -> set[Binding]:
-        """Returns the bindings that match."""
-        declared = {it for own in self.bindings.values() for it in own if it.exchange == exchange}
-        expiry, stored = self._cache.get(exchange, (0.0, set()))
-        found = {it for it in declared | stored if it.matches(key)}
-        if not found or time.monotonic() >= expiry:
-            stored = set(_stored(cluster, exchange))
-            self._cache[exchange] = (time.monotonic() + CACHE_S, stored)
-            found = {it for it in declared | stored if it.matches(key)}
+    def route(self, cluster: Cluster, exchange: str, key: str) -> tuple[set[Binding], set[Binding]]:
+        """Returns the bindings that match: those that 0.5.0 also uses, and the others."""
+        found = self._own(exchange, key)
+        found |= {it.binding for it in self._matching(cluster, CONSUMED, exchange, key, found)}
         implied = self.binding(key, exchange, key)
-        return found or ({implied} if implied.is_implied() else set())
+        if implied.is_implied() and not found:
+            found = {implied}
+        others = {it.binding for it in self._matching(cluster, DECLARED, exchange, key, found)}
+        return found, others - found
+
+    def route_transient(self, cluster: Cluster, exchange: str, key: str) -> set[Binding]:
+        """Returns the matching bindings of a topic exchange that a broadcast does not serve."""
+        stored = self._matching(cluster, CONSUMED, exchange, key, set())
+        stored += self._matching(cluster, DECLARED, exchange, key, {it.binding for it in stored})
+        found = {it.binding for it in stored if it.is_acknowledged}
+        queues = {it.queue for it in self._own(exchange, key) | {it.binding for it in stored}}
+        for queue in queues - {it.queue for it in found}:
+            _warn_not_stored(queue, exchange)
+        return found
 
     def unbind(self, cluster: Cluster, binding: Binding) -> None:
         self.bindings.get(binding.queue, set()).discard(binding)
-        self._cache.pop(binding.exchange, None)
-        if not binding.is_implied() and (job := _stored(cluster, binding.exchange).get(binding)):
-            cluster.client.cancel([job])
+        if not binding.is_implied():
+            stored = [it for kind in KINDS for it in self._read(cluster, kind, binding.exchange)]
+            cluster.client.cancel([it.job for it in stored if it.binding == binding])
+            self._cache.clear()
+
+    def store_consumed(self, cluster: Cluster, binding: Binding) -> None:
+        if binding.type == "fanout":
+            binding = binding._replace(key="", queue="")  # Publishers need only the type.
+        if not binding.is_implied():
+            with _tolerating_rejection(binding):
+                _submit(cluster, CONSUMED, binding, {})
+
+    def store_declared(
+        self, cluster: Cluster, binding: Binding, is_temporary: bool, is_acknowledged: bool = False
+    ) -> None:
+        """Stores or renews a binding, and removes the expired ones of its exchange."""
+        if binding.is_implied():
+            return
+        with _tolerating_rejection(binding):
+            exchange, now = binding.exchange, time.time()
+            stored = self._cached(DECLARED, exchange) or self._read(cluster, DECLARED, exchange)
+            wanted = now + TEMPORARY_S if is_temporary else math.inf
+            same = [it for it in stored if it.binding == binding]
+            same = [it for it in same if it.is_acknowledged == is_acknowledged]
+            if any(it.expiry >= wanted - RENEWAL_S / 2 for it in same):
+                return
+            cluster.client.cancel([it.job for it in stored if it.expiry < now])
+            if not same and sum(it.expiry >= now for it in stored) >= DECLARED_MAX:
+                _warn_unknown(binding, f"the exchange has {DECLARED_MAX} bindings")
+                return
+            meta = {"acknowledged": "1"} if is_acknowledged else {}
+            _submit(cluster, DECLARED, binding, {**meta, "expiry": str(wanted)})
+
+    def _own(self, exchange: str, key: str) -> set[Binding]:
+        own = (it for bindings in self.bindings.values() for it in bindings)
+        return {it for it in own if it.exchange == exchange and it.matches(key)}
+
+    def _matching(
+        self, cluster: Cluster, kind: str, exchange: str, key: str, found: set[Binding]
+    ) -> list[Stored]:
+        """A cached list counts only if the message has a route."""
+
+        def select(stored: list[Stored]) -> list[Stored]:
+            return [it for it in stored if it.binding.matches(key) and it.expiry >= time.time()]
+
+        if (cached := self._cached(kind, exchange)) and ((matching := select(cached)) or found):
+            return matching
+        return select(self._read(cluster, kind, exchange))
+
+    def _cached(self, kind: str, exchange: str) -> list[Stored]:
+        expiry, stored = self._cache.get(hashed_id(kind, exchange), (0.0, []))
+        return stored if time.monotonic() < expiry else []
+
+    def _read(self, cluster: Cluster, kind: str, exchange: str) -> list[Stored]:
+        batch = hashed_id(kind, exchange)
+        try:
+            jobs = cluster.client.list("pending", limit=BINDINGS_MAX + 1, batch=batch)
+        except RaftqError as error:
+            if error.code == NOT_FOUND:
+                return []
+            raise
+        if len(jobs) > BINDINGS_MAX:
+            raise ValueError(f"exchange {exchange} has more than {BINDINGS_MAX} bindings")
+        stored = []
+        for job in jobs:
+            meta = job["options"]["meta"]
+            binding, expiry = (
+                Binding(*json.loads(meta["binding"])),
+                float(meta.get("expiry", "inf")),
+            )
+            is_acknowledged = kind == CONSUMED or "acknowledged" in meta
+            stored.append(Stored(binding, job["id"], is_acknowledged, expiry))
+        if len(stored) > UNCACHED_MAX:
+            self._cache[batch] = (time.monotonic() + CACHE_S, stored)
+        return stored
 
 
-def store(cluster: Cluster, binding: Binding) -> None:
-    """Tells other publishers of a consumer's binding."""
-    if binding.is_implied():
-        return
-    if binding.type == "fanout":
-        binding = binding._replace(key="", queue="")  # Publishers need only the type.
-    batch, text = hashed_id("exchange", binding.exchange), json.dumps(binding)
-    submit = cluster.client.submit
+def _submit(cluster: Cluster, kind: str, binding: Binding, meta: dict[str, str]) -> None:
+    batch, text = hashed_id(kind, binding.exchange), json.dumps(binding)
+    submit = functools.partial(cluster.client.submit, queue=QUEUE)
+    submit(payload=binding.exchange.encode(), job_id=batch, hold=True)
+    key = hashed_id(text, *meta).hex()
+    options: dict[str, Any] = {"unique": key, "replace": True} if meta else {"unique": key}
+    submit(payload=text.encode(), batch=batch, meta={"binding": text, **meta}, **options)
+
+
+@contextlib.contextmanager
+def _tolerating_rejection(binding: Binding) -> Iterator[None]:
     try:
-        submit(payload=binding.exchange.encode(), queue=QUEUE, job_id=batch, hold=True)
-        key = hashed_id(text).hex()
-        submit(payload=text.encode(), queue=QUEUE, batch=batch, unique=key, meta={"binding": text})
+        yield
     except Refused as error:
         if not error.is_final():
             raise
-        log.warning("only publishers that declare %s will use it: %s", binding, error)
+        _warn_unknown(binding, error)
 
 
-def _stored(cluster: Cluster, exchange: str) -> dict[Binding, bytes]:
-    """Returns each stored binding with its job's id."""
-    try:
-        batch = hashed_id("exchange", exchange)
-        jobs = cluster.client.list("pending", limit=BINDINGS_MAX + 1, batch=batch)
-    except RaftqError as error:
-        if error.code == NOT_FOUND:
-            return {}
-        raise
-    if len(jobs) > BINDINGS_MAX:
-        raise ValueError(f"exchange {exchange} has more than {BINDINGS_MAX} bindings")
-    return {Binding(*json.loads(job["options"]["meta"]["binding"])): job["id"] for job in jobs}
+def _warn_unknown(binding: Binding, reason: object) -> None:
+    _warn(f"celery {binding}", f"only publishers that declare {binding} will use it: {reason}")
+
+
+@functools.lru_cache(maxsize=BINDINGS_MAX)
+def _warn_not_stored(queue: str, exchange: str) -> None:
+    log.warning(
+        "queue %s does not store the transient messages of topic exchange %s until a consumer "
+        "acknowledges: only running no_ack consumers get them. Publish with delivery_mode=2",
+        queue,
+        exchange,
+    )

@@ -113,6 +113,12 @@ def make_app(url: str, folder: str, **settings: object) -> Any:
             raise Reject("later", requeue=True)
         return "redelivered"
 
+    @task("requeue_until_open", acks_late=True)
+    def requeue_until_open(name: str) -> None:
+        record(name)
+        if not Path(folder, f"open-{name}").exists():
+            raise Reject("the database is down", requeue=True)
+
     @task("large")
     def large() -> str:
         return "x" * (2 << 20)

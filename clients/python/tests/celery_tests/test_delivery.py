@@ -1,0 +1,285 @@
+"""Messages arrive once, as on Redis, also between this release and 0.5.0."""
+
+import os
+import random
+import time
+import unittest
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from unittest import mock
+
+import celery
+import kombu
+from celery.exceptions import Reject
+from celery.utils.collections import LimitedSet
+from celery.worker.state import Persistent
+from celery_exchanges import CASES, drain, import_released, listen, run, unpack_released
+from celery_support import DEADLINE_S, Shop, unique, until, value
+from kombu.exceptions import OperationalError
+from raftq import Client, _core
+from raftq.celery import MessageTooLarge, _broadcasts, _requests, _routing
+
+TRANSPORT = "raftq.celery:Transport"
+SEED, SAMPLE = 1, 24
+
+
+def lose_responses(count):
+    """Lets the first submits succeed, but not their callers."""
+    call, lost = Client.call, []
+
+    def lose(client, kind, *args):
+        response = call(client, kind, *args)
+        if kind == _core.SUBMIT_JOB and len(lost) < count:
+            lost.append(response)
+            raise _core.OutcomeUnknown("lost", unknown=True)
+        return response
+
+    return mock.patch.object(Client, "call", lose)
+
+
+def publish(connection, exchange, key, body, **options):
+    kombu.Producer(connection, exchange).publish(body, key, **options)
+
+
+class Case(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.shop = Shop()
+        cls.addClassCleanup(cls.shop.close)
+        cls.released = unpack_released(cls.shop.folder)
+        cls.old = import_released(cls.released)
+
+    def connect(self, transport=TRANSPORT, token=""):
+        url = f"raftq://:{token}@{self.shop.addr(1)}"
+        connection = kombu.Connection(url, transport=transport, connect_timeout=DEADLINE_S)
+        self.addCleanup(connection.release)
+        return connection
+
+
+class Exchanges(Case):
+    def test_sample_gives_the_messages_of_redis_or_a_warning(self):
+        new, old = self.connect, partial(self.connect, self.old)
+        sample = random.Random(SEED).sample([it for it in CASES if it.type != "fanout"], SAMPLE)
+        sample += random.Random(SEED).sample([it for it in CASES if it.type == "fanout"], 3)
+        trials = [(case, new, new) for case in sample]
+        for pair in ((old, new), (new, old)):
+            trials += [(case, *pair) for case in sample if case.works_in_0_5_0()]
+
+        with self.assertLogs("raftq", "WARNING") as logs, ThreadPoolExecutor(12) as pool:
+            results = list(pool.map(lambda it: run(*it, len(it[0].on_raftq())), trials))
+        for (case, *_), (queue, seen) in zip(trials, results):
+            self.assertTrue(case.allows(seen), (case, seen))
+            self.assertTrue(not case.is_lost() or queue in str(logs.output), case)
+
+    def test_each_queue_of_an_exchange_gets_each_message_once(self):
+        exchange, reading, writing = (
+            kombu.Exchange(unique("x"), "topic"),
+            self.connect(),
+            self.connect(),
+        )
+        lists = []
+        for no_ack, auto_delete in ((False, False), (True, False), (False, True), (True, True)):
+            queue = kombu.Queue(unique("q"), exchange, "#", auto_delete=auto_delete)
+            with self.connect() as earlier:
+                listen(earlier, queue, not no_ack)
+            lists.append(listen(reading, queue, no_ack))
+            for mode in (1, 2):
+                publish(writing, exchange, "a", (len(lists), mode), delivery_mode=mode)
+        for first, bodies in enumerate(lists, 1):
+            expected = [[number, mode] for number in range(first, 5) for mode in (1, 2)]
+            self.assertEqual(sorted(drain(reading, bodies, len(expected))), expected)
+
+    def test_implied_binding_is_not_displaced(self):
+        for transport, is_temporary in ((self.old, True), (TRANSPORT, True), (TRANSPORT, False)):
+            name, reading = unique("implied"), self.connect()
+            exchange = kombu.Exchange(name)
+            bodies = listen(reading, kombu.Queue(name, exchange, name), False)
+            other = kombu.Queue(unique("tap"), exchange, name, auto_delete=is_temporary)
+            listen(reading, other, False)
+            publish(self.connect(), None, name, "first")
+            drain(reading, bodies, 1)
+            publish(self.connect(transport), exchange, name, "second")
+            self.assertEqual(drain(reading, bodies, 2), ["first", "second"])
+
+    def test_temporary_binding_expires_unless_it_is_consumed(self):
+        exchange, connection = kombu.Exchange(unique("x")), self.connect()
+        dead, live = (kombu.Queue(unique("q"), exchange, "k", exclusive=True) for _ in range(2))
+        dead(self.connect()).declare()
+
+        def route():
+            router, cluster = _routing.Router(), connection.transport.cluster
+            return {it.queue for it in router.route(cluster, exchange.name, "k")[1]}
+
+        with mock.patch.object(_routing, "RENEWAL_S", 0.05):
+            listen(connection, live, False)
+            self.assertEqual(route(), {dead.name, live.name})
+            later = mock.Mock(wraps=time, time=lambda: time.time() + _routing.TEMPORARY_S + 1)
+            with mock.patch.object(_routing, "time", later):
+                until(lambda: route() == {live.name}, "only the consumed binding is renewed")
+                connection.release()
+        self.assertEqual(route(), {live.name})
+
+    def test_deleted_queue_loses_its_binding_and_too_many_log_a_warning(self):
+        exchange, connection = kombu.Exchange(unique("x")), self.connect()
+        first, second = (kombu.Queue(unique("q"), exchange, "k")(connection) for _ in range(2))
+        with mock.patch.object(_routing, "DECLARED_MAX", 1), self.assertLogs("raftq") as logs:
+            first.declare()
+            second.declare()
+        self.assertEqual([second.name in line for line in logs.output], [True])
+        first.delete()
+        publish(self.connect(), exchange, "k", 1)
+        self.assertEqual(first.queue_declare(passive=True).message_count, 0)
+
+    def test_events_store_no_binding_and_reach_every_kind_of_consumer(self):
+        app = self.shop.new_app(event_exchange=unique("events"))
+        reading, before = self.connect(), self.shop.client.list("pending", _routing.QUEUE)
+        queues = [app.events.Receiver(reading).queue for _ in range(2)]
+        lists = [listen(reading, queue, no_ack) for queue, no_ack in zip(queues, (True, False))]
+        for mode in (1, 2):
+            with app.events.Dispatcher(self.connect(), delivery_mode=mode) as dispatcher:
+                dispatcher.send("task-failed", traceback=os.urandom(mode << 19).hex())
+        for bodies in lists:
+            sizes = [len(it["traceback"]) for it in drain(reading, bodies, 2)]
+            self.assertEqual(sizes, [1 << 20, 2 << 20])
+        self.assertEqual(self.shop.client.list("pending", _routing.QUEUE), before)
+
+    def test_restricted_tokens_keep_their_routes(self):
+        shop, exchange = self.shop, kombu.Exchange(unique("x"), "topic")
+        listen(self.connect(), kombu.Queue(unique("forbidden"), exchange, "#"), False)
+        for queues in ("celery.*", "celery.events"):
+            token = shop.cli("token", "add", unique("token"), "--queue", queues).strip()
+            queue = kombu.Queue(unique("q"), exchange, "#")
+            with mock.patch.dict(os.environ, RAFTQ_TOKEN=token), self.assertLogs("raftq") as logs:
+                bodies = listen(reading := self.connect(token=token), queue, True)
+                until(lambda: drain(reading, [], 0) or "only transient" in str(logs.output), "log")
+                for transport in (self.old, TRANSPORT):
+                    publish(self.connect(transport, token), exchange, "a", 1, delivery_mode=1)
+                self.assertEqual(drain(reading, bodies, 2), [1, 1])
+        token = shop.cli("token", "add", unique("token"), "--queue", "own*").strip()
+        for name in ("own", "own-too"):  # The second queue has an implied binding.
+            exchange, writing = kombu.Exchange(name), self.connect(token=token)
+            queue = kombu.Queue("own-too", exchange, name)
+            kombu.Queue(unique("forbidden"), exchange, name)(self.connect()).declare()
+            publish(writing, exchange, name, 1, declare=[queue])
+            self.assertEqual(queue(writing).purge(), 1)
+
+    def test_publish_raises_if_its_only_queue_is_forbidden(self):
+        exchange = kombu.Exchange(unique("x"))
+        kombu.Queue(unique("forbidden"), exchange, "k")(self.connect()).declare()
+        token = self.shop.cli("token", "add", unique("token"), "--queue", "celery.*").strip()
+        self.assertRaises(OperationalError, publish, self.connect(token=token), exchange, "k", 1)
+
+
+class Publishing(Case):
+    @unittest.skipIf(celery.VERSION < (5, 7), "Celery 5.7 is the first to repeat a callback itself")
+    def test_callback_that_celery_repeats_stores_one_job(self):
+        for protocol in (1, 2):
+            app, name = self.shop.new_app(task_protocol=protocol), str(uuid.uuid4())
+            send = partial(app.amqp._retry_publish, app.tasks["note"].s("x").apply_async)
+            for jobs in (1, 2):  # The second call reuses the id on purpose.
+                with lose_responses(2), self.assertLogs("celery", "WARNING"):
+                    send(task_id=name)
+                self.assertEqual(len(self.shop.client.list(meta={"celery_id": name})), jobs)
+
+    def test_broadcast_that_kombu_repeats_arrives_once(self):
+        exchange, reading = kombu.Exchange(unique("x"), "fanout"), self.connect(self.old)
+        bodies = listen(reading, kombu.Queue(unique("q"), exchange, auto_delete=True), True)
+        for _ in range(2):
+            with lose_responses(1):
+                options = {"retry": True, "retry_policy": {"max_retries": 3}, "declare": [exchange]}
+                kombu.Producer(self.connect()).publish("same", exchange=exchange.name, **options)
+        self.assertEqual(drain(reading, bodies, 2), ["same", "same"])
+
+    def test_commands_have_no_size_limit_and_0_5_0_reads_compressed_ones(self):
+        app = self.shop.new_app(control_exchange=unique("control"))
+        readers = self.connect(), self.connect(self.old)
+        new, old = (listen(it, app.control.mailbox.get_queue(unique("q")), True) for it in readers)
+        texts = ['é"\\' * 500_000, os.urandom(1 << 20).hex(), "small"]
+        for text in texts:
+            app.control.broadcast("anything", {"text": text})
+        for reader, bodies, expected in zip(readers, (new, old), (texts, texts[::2])):
+            seen = [it["arguments"]["text"] for it in drain(reader, bodies, len(expected))]
+            self.assertTrue(seen == expected, [len(it) for it in seen])
+        with self.assertRaises(MessageTooLarge):
+            publish(readers[0], kombu.Exchange("users", "fanout"), "", "x" * (1 << 20))
+
+    def test_incomplete_messages_are_bounded(self):
+        feed = _broadcasts._Feed(self.shop.client, "q", {})
+        with self.assertLogs("raftq", "WARNING"):
+            for number in range(_broadcasts.INCOMPLETE_MESSAGES_MAX + 1):
+                list(feed._joined({"part_of": number, "count": 2, "start": 0, "body": ""}))
+        self.assertEqual(len(feed._parts), _broadcasts.INCOMPLETE_MESSAGES_MAX)
+
+
+class Workers(Case):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        flags = "-P", "solo", "--prefetch-multiplier", "1"
+        with ThreadPoolExecutor() as pool:
+            path = str(cls.released)
+            old = pool.submit(cls.shop.worker, *flags, "-Q", "old", PYTHONPATH=path)
+            cls.worker = cls.shop.worker(*flags, "-Q", "celery", settings={"task_protocol": 1})
+            cls.old_worker = old.result()
+
+    def test_requeued_task_slows_down(self):
+        delays = list(map(_requests._requeue_delay_ms, range(_core.RETRY_AFTERS_MAX)))
+        self.assertEqual((delays[:7], delays), ([0, 0, 0, 0, 0, 5, 20], sorted(delays)))
+        self.assertEqual((delays[-1], round(sum(delays) / 3_600_000)), (60_000, 15))
+        shop, name, start = self.shop, unique("requeue"), time.monotonic()
+        result = shop.new_app(broker_transport=self.old).tasks["requeue_until_open"].delay(name)
+        until(lambda: shop.runs(name) > 13, "the first tries")
+        self.assertGreater(time.monotonic() - start, sum(delays[:13]) / 1000)
+        shop.open(name)
+        shop.ended(result, "completed")
+
+    def test_failure_is_stored_when_a_requeued_task_has_no_tries_left(self):
+        shop, queue = self.shop, unique("requeue")
+        result = shop.send("requeue_until_open", queue, queue=queue)
+        other = _core.Worker(shop.addrs)
+
+        def postpone(job):
+            if job.attempt == _core.RETRY_AFTERS_MAX:
+                shop.cli("queue", "pause", queue)
+                other.stop()
+            raise _core.RetryAfter(0)
+
+        other.task(queue)(postpone)
+        other.run()
+        shop.cli("queue", "resume", queue)
+        shop.app.control.add_consumer(queue, destination=[self.worker.hostname])
+
+        def has_failed():
+            shop.call("run-now", result.id)
+            return shop.job(result)["status"] == "failed"
+
+        until(has_failed, "the job fails")
+        self.assertRaisesRegex(Reject, "the database is down", value, result)
+        self.assertEqual(shop.runs(queue), 3)
+
+    def test_delays_of_protocol_1_wait_in_the_cluster(self):
+        shop = self.shop
+        for transport in (TRANSPORT, self.old):
+            app = shop.new_app(task_protocol=1, broker_transport=transport)
+            result = app.tasks["count_down"].delay(1, countdown=3600)
+            until(lambda result=result: shop.job(result)["attempt"] == 2, "the retry is scheduled")
+            self.assertGreater(shop.job(result)["held_ms"] / 1000, time.time() + 1800)
+            self.assertEqual(value(shop.send("total", [1])), 1)
+            shop.cli("run-now", result.id)
+            self.assertEqual(value(result), 1)
+        app = shop.new_app(task_protocol=1)
+        self.assertEqual(
+            value(app.tasks["total"].apply_async([[2]], countdown=0.1, queue="old")), 2
+        )
+
+    def test_worker_with_many_revoked_ids_starts_and_teaches_them(self):
+        shop, ids = self.shop, [str(uuid.uuid4()) for _ in range(50_000)]
+        path, revoked = str(shop.folder / "state"), LimitedSet()
+        revoked.update(ids)
+        Persistent(mock.Mock(revoked=revoked), path).save()
+        starting = shop.worker("-P", "solo", "-Q", "none", "--statedb", path, mingle=True)
+        inspect = shop.app.control.inspect([self.worker.hostname], timeout=DEADLINE_S)
+        until(lambda: set(inspect.revoked()[self.worker.hostname]) == set(ids), "the ids arrive")
+        starting.kill()
+        self.assertTrue(shop.app.control.ping([self.old_worker.hostname], timeout=DEADLINE_S))
