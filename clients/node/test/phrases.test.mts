@@ -13,8 +13,9 @@ interface Phrase {
 
 const module = new URL('../../dist/phrases.js', import.meta.url).href;
 const { default: phrases } = (await import(module)) as { default: Record<string, Phrase> };
-const table = readFileSync(new URL('../../../../tests/support/phrases.txt', import.meta.url), 'utf8');
-const rows = table.split('\n').filter((line) => /^\w/.test(line)).map((line) => line.split('|'));
+const table = new URL('../../../../tests/support/phrases.txt', import.meta.url);
+const lines = readFileSync(table, 'utf8').split('\n');
+const rows = lines.filter((line) => /^\w/.test(line)).map((line) => line.split('|'));
 
 test('phrases are those of the table', () => {
   const own = rows.filter(([, users = '']) => users.split(' ').includes('node'));
@@ -24,9 +25,10 @@ test('phrases are those of the table', () => {
     const [before = '', after = ''] = text.split('*');
     const value = example.slice(before.length, example.lastIndexOf(after));
     const phrase = phrases[name]?.with(value);
-    assert.ok(phrase?.isIn(example), name);
-    assert.ok(!phrase?.isIn(phrase.text.slice(0, -1)), name);
-    assert.equal(phrase?.isIn(`~${phrase.text}`), place !== 'Start', name);
-    assert.equal(phrase?.isIn(`${phrase.text}~`), place !== 'End', name);
+    assert.ok(phrase);
+    assert.ok(phrase.isIn(example), name);
+    assert.ok(!phrase.isIn(phrase.text.slice(0, -1)), name);
+    assert.equal(phrase.isIn(`~${phrase.text}`), place !== 'Start', name);
+    assert.equal(phrase.isIn(`${phrase.text}~`), place !== 'End', name);
   }
 });
