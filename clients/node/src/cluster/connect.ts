@@ -7,6 +7,7 @@ import type { Duplex } from 'node:stream';
 import * as tls from 'node:tls';
 
 import { messageOf } from '../errors.js';
+import { CONNECT_TIMED_OUT } from '../phrases.js';
 import type { Credentials } from './credentials.js';
 import type { Route } from './route.js';
 
@@ -78,7 +79,7 @@ function checkNodeName(_host: string, certificate: tls.PeerCertificate): Error |
 }
 
 async function ready<S extends net.Socket>(socket: S, event: string): Promise<S> {
-  const timer = setTimeout(() => socket.destroy(new Error('connect timed out')), CONNECT_MS);
+  const timer = setTimeout(() => socket.destroy(new Error(CONNECT_TIMED_OUT.text)), CONNECT_MS);
   try {
     await once(socket, event);
     return socket;
@@ -104,7 +105,7 @@ async function handshake(socket: net.Socket, options: tls.ConnectionOptions): Pr
     socket.destroy();
     const { code } = error as NodeJS.ErrnoException;
     if (code === 'ECONNRESET' || code === 'EPIPE') throw new HandshakeClosed({ cause: error });
-    if (messageOf(error) === 'connect timed out') throw error;
+    if (CONNECT_TIMED_OUT.isIn(messageOf(error))) throw error;
     throw new TlsFailure(`TLS failure: ${messageOf(error)}; check the address and RAFTQ_CA`);
   }
 }

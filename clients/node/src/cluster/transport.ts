@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { RaftqError, messageOf } from '../errors.js';
+import { UNKNOWN_PATH } from '../phrases.js';
 import type { Address } from './addresses.js';
 import {
   NodeAgent, TlsFailure, connectToNode, connectToUrl, isPrivate, newRequest, reset,
@@ -107,7 +108,7 @@ export function isDenial(code: string): boolean {
 /** Returns whether the node is too old to have the requested route. */
 export function isUnknownPath(error: unknown): boolean {
   if (!(error instanceof RaftqError)) return false;
-  return error.code === 'NOT_FOUND' && error.message.startsWith('unknown path');
+  return error.code === 'NOT_FOUND' && UNKNOWN_PATH.isIn(error.message);
 }
 
 export function needsUpgrade(feature: string): RaftqError {

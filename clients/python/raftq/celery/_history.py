@@ -9,6 +9,7 @@ from typing import Any
 from kombu.utils import json
 
 from .._core import READ_CHECKPOINTS, STALE_FENCE, WRITE_CHECKPOINT, RaftqError, Report, _warn
+from .._core._phrases import _GIVEN_BACK, _WORKER
 from . import _retries
 from ._cluster import in_background
 from ._intake import Delivery
@@ -19,8 +20,6 @@ STARTED = "celery.started"
 START_WAIT_S = 2.0
 # A child process that finishes within this time needs no cursor, which saves a log entry.
 START_DELAY_S = 0.01
-# How the cluster's errors for a lost or released attempt begin. Stored errors never change.
-LOSSES = ("worker ", "given back")
 # A message that is delivered earlier than this before its ETA was started on purpose.
 SKEW_MS = 1000
 
@@ -59,7 +58,7 @@ def _is_lost_since(delivery: Delivery, fence: int) -> bool:
     """Whether no attempt since then has ended with a result or a cancel, as before a retry."""
     job = delivery.persist(lambda: delivery.cluster.client.get(delivery.job.id))
     past = [each for each in job.get("past", ()) if each["fence"] >= fence]
-    return all(each["error"].startswith(LOSSES) for each in past)
+    return all(_WORKER.is_in(each["error"]) or _GIVEN_BACK.is_in(each["error"]) for each in past)
 
 
 class StartRecorder:

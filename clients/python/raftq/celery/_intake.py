@@ -11,6 +11,7 @@ from typing import TypeVar
 from .. import _core
 from .._core import HEARTBEAT, Job, RaftqError, Report, clock, heartbeat_body, report_body
 from .._core._frames import _unstarted_body
+from .._core._phrases import _WORKER_STOPPED
 from ._cluster import Cluster, in_background
 from ._messages import valid_name
 
@@ -68,7 +69,7 @@ class Delivery:
         if self.if_interrupted:
             self._send(self.if_interrupted)
         elif self.has_begun:
-            self._send(Report(error="its worker was stopped"), interrupted=True)
+            self._send(Report(error=_WORKER_STOPPED.text), interrupted=True)
         else:
             self._intake.report(self, _unstarted_body(self.job.id, self.job.fence))
 
