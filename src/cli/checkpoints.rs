@@ -28,9 +28,6 @@ use crate::wire::message::{Code, Request};
 use crate::worker::proc::{await_exit, ignores_signal};
 use crate::worker::steps;
 
-/// Set to the attempt's fence for the command of a step, so that nested steps are recognized.
-const ENV_STEP: &str = "RAFTQ_IN_STEP";
-
 /// The exit codes of a shell for a program that does not exist, or cannot be executed.
 const EXIT_NOT_FOUND: u8 = 127;
 const EXIT_CANNOT_EXECUTE: u8 = 126;
@@ -44,9 +41,8 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         files do not follow a job to another host. Use `set -e`, so that the script stops when a \
         step fails. Put a pipeline inside COMMAND, because a saved step reads no input.\n\n\
         The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
-        unavailable, this waits. A stopping worker briefly delays SIGTERM for a running step. \
-        After SIGTERM, a step waits for COMMAND, and is saved only if COMMAND ignores that signal \
-        (trap '' TERM) and succeeds within the job's --kill-after.\n\n\
+        unavailable, this waits. After SIGTERM, a step waits for COMMAND, and is saved only if \
+        COMMAND ignores that signal (trap '' TERM) and succeeds within the job's --kill-after.\n\n\
         Example:\n  \
         dump=$(raftq step dump -- ./dump-to-storage)\n  \
         raftq step verify --stream -- ./verify \"$dump\"")]
@@ -114,10 +110,9 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
         return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
     }
-    let (_, fence) = attempt.id;
-    steps::begin(fence, std::env::var(ENV_STEP).is_ok_and(|it| it == fence.to_string()));
+    steps::begin();
     let started = clock::monotonic();
-    let CommandResult { code, output, output_bytes } = match run_command(args, fence) {
+    let CommandResult { code, output, output_bytes } = match run_command(args) {
         Ok(ran) => ran,
         Err(error) => {
             narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
@@ -203,7 +198,7 @@ struct CommandResult {
     output_bytes: usize,
 }
 
-fn run_command(args: &StepArgs, fence: Fence) -> io::Result<CommandResult> {
+fn run_command(args: &StepArgs) -> io::Result<CommandResult> {
     // A worker signals all processes of a job. If this one exited first, the script would end, and
     // the command would lose its time to clean up.
     let (signal, may_exit) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
@@ -219,9 +214,7 @@ fn run_command(args: &StepArgs, fence: Fence) -> io::Result<CommandResult> {
     let (program, words) = args.command.split_first().expect("COMMAND is required");
     let stdout = if args.stream { Stdio::inherit() } else { Stdio::piped() };
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{program:?}: {error}"));
-    let mut command = Command::new(program);
-    command.args(words).env(ENV_STEP, fence.to_string()).stdout(stdout);
-    let mut child = command.spawn().map_err(named)?;
+    let mut child = Command::new(program).args(words).stdout(stdout).spawn().map_err(named)?;
     let (pid, captured) = (Pid::from_child(&child), capture(&mut child));
     await_exit(pid);
     // The save can wait out an outage, and the script's traps run only after this process exits.

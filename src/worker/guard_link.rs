@@ -217,11 +217,6 @@ impl Link {
     pub fn pid(&self) -> u32 {
         lock(&self.child).id()
     }
-
-    /// Returns the guard's pid and name.
-    pub(super) fn identity(&self) -> (Pid, String) {
-        (self.pid, self.name.clone())
-    }
 }
 
 impl Drop for Link {

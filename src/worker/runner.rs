@@ -35,7 +35,6 @@ use crate::worker::live_output::Live;
 use crate::worker::orphans::kernel_fault;
 use crate::worker::output_files::OutputFiles;
 use crate::worker::process_secret;
-use crate::worker::steps;
 use crate::worker::supervisor::saved_reports;
 use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::{Action, Input, Supervisor};
@@ -235,7 +234,6 @@ impl Runner {
             sent_reserve: None,
             pending_save: None,
             saves: Arc::default(),
-            step_waits: Vec::new(),
         };
         let (run, task) = driver.run(messages, Arc::clone(&status)).remote_handle();
         tasks::spawn(run);
@@ -328,8 +326,6 @@ struct Driver {
     pending_save: Option<JoinHandle<()>>,
     /// The number of requested writes. Only the latest of those that wait for the disk is made.
     saves: Arc<AtomicU64>,
-    /// During a shutdown, the tasks that wait for running steps.
-    step_waits: Vec<RemoteHandle<()>>,
 }
 
 impl Driver {
@@ -411,29 +407,7 @@ impl Driver {
             (self.link, self.sent_reserve) = (None, None);
             self.generation += 1;
         }
-        let is_stop = matches!(input, Input::Stop(_));
         self.supervisor.handle_input(input, Moment::now());
-        if is_stop && self.step_waits.is_empty() {
-            self.wait_for_steps();
-        }
-    }
-
-    /// Lets running steps delay the `SIGTERM` of their commands.
-    fn wait_for_steps(&mut self) {
-        let Some(link) = &self.link else { return };
-        for (window, fences) in self.supervisor.defer_signals() {
-            let inbox = self.inbox.clone();
-            let signal = move |fence| {
-                let inbox = inbox.clone();
-                async move {
-                    deliver(&inbox, Message::Input(Input::BetweenSteps(fence))).await;
-                }
-            };
-            let (run, task) =
-                steps::wait_for_running(link.identity(), window, fences, signal).remote_handle();
-            tasks::spawn(run);
-            self.step_waits.push(task);
-        }
     }
 
     fn execute(&mut self, action: Action) {

@@ -84,8 +84,7 @@ impl ConductChecker {
             | Input::Guard(_)
             | Input::CommandsKilled(_)
             | Input::GuardStarted
-            | Input::Stop(_)
-            | Input::BetweenSteps(_) => {}
+            | Input::Stop(_) => {}
         }
     }
 

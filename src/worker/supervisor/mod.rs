@@ -39,8 +39,6 @@ use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::signalled_commands::Signalled;
 use crate::worker::supervisor::spawn_backoff::SpawnBackoff;
 
-pub(in crate::worker) use shutdown::StepWindow;
-
 /// The guard must have killed a command this long after the command's lease expired. The guard may
 /// be frozen, and the job is reassigned half a second after the expiry.
 const LAPSE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -68,8 +66,6 @@ pub(crate) enum Input {
     GuardGone(String),
     /// Stop with this grace period.
     Stop(Duration),
-    /// During a shutdown, this command has no running step, and can start none.
-    BetweenSteps(Fence),
 }
 
 /// An action for the driver. Actions must be executed in order.
@@ -100,9 +96,6 @@ struct SupervisedAttempt {
     /// The job's time between `SIGTERM` and `SIGKILL`.
     kill_after_ms: Option<u64>,
     lease_ms: Option<u64>,
-    may_end_between_steps: bool,
-    /// See [`Supervisor::defer_signals`].
-    awaits_steps: bool,
     /// Set once the guard has reported the command's start.
     pid: Option<u32>,
     /// If a leased command has not exited by this time, the worker kills it.
@@ -235,9 +228,6 @@ impl Supervisor {
             Input::CommandsKilled(fences) => self.commands_killed(&fences),
             Input::GuardGone(how) => self.lose_guard(&how, now),
             Input::Stop(grace) => self.stop(grace, now),
-            Input::BetweenSteps(fence) => {
-                self.attempts.entry(fence).and_modify(|attempt| attempt.awaits_steps = false);
-            }
         }
     }
 
@@ -264,7 +254,7 @@ impl Supervisor {
     pub(crate) fn wake_at(&self) -> Moment {
         let attempts = self.attempts.values().map(|attempt| match attempt.stage {
             Stage::Signalled(_, until) => Some(until),
-            Stage::Running => self.stop.map(|stop| stop.term_at(attempt)),
+            Stage::Running => self.stop.map(|stop| stop.signals(attempt.kill_after()).0),
             Stage::Ending => attempt.overdue_at,
             Stage::Pending(_) | Stage::Killed { .. } => None,
         });
@@ -369,7 +359,6 @@ impl Supervisor {
     /// Gives a job a slot. Probation applies if workers have died while running the job.
     fn admit(&mut self, assignment: attempt::Attempt, now: Moment) {
         let (job, fence) = (assignment.id, assignment.fence);
-        let may_end_between_steps = assignment.details.may_end_between_steps();
         let Some(mut start) = Start::for_attempt(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
             return self.protocol.ended(fence, Verdict::failed(error.into()), now);
@@ -382,8 +371,6 @@ impl Supervisor {
             job,
             kill_after_ms: start.setup.kill_after_ms,
             lease_ms: start.lease_ms,
-            may_end_between_steps,
-            awaits_steps: false,
             pid: None,
             overdue_at: None,
             stage: Stage::Pending(Box::new(start)),

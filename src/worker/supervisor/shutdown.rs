@@ -1,14 +1,12 @@
 //! Shutdown of a command worker: signal timing, saved reports, and stopping the guard.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
 use crate::worker::guard_protocol::Order;
 use crate::worker::supervisor::saved_reports::SavedReports;
-use crate::worker::supervisor::{Action, Stage, SupervisedAttempt, Supervisor};
+use crate::worker::supervisor::{Action, Stage, Supervisor};
 
 /// Minimum cleanup time for a command, regardless of the grace period.
 const CLEANUP_MIN: Duration = Duration::from_millis(500);
@@ -32,28 +30,10 @@ pub(super) struct Stop {
     overrun: Duration,
 }
 
-/// The time that a command's running steps have: the first half of the time between its signals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::worker) struct StepWindow {
-    pub(in crate::worker) start: Moment,
-    pub(in crate::worker) end: Moment,
-}
-
 impl Stop {
-    /// Returns when a command gets `SIGTERM`, unless its steps finish earlier.
-    pub(super) fn term_at(self, attempt: &SupervisedAttempt) -> Moment {
-        let window = self.step_window(attempt);
-        if attempt.awaits_steps { window.end } else { window.start }
-    }
-
-    fn step_window(self, attempt: &SupervisedAttempt) -> StepWindow {
-        let (start, kill) = self.signals(attempt.kill_after());
-        StepWindow { start, end: start.after(kill.since(start) / 2) }
-    }
-
     /// Returns the times at which a command gets `SIGTERM` and `SIGKILL`. `kill_after` is the job's
     /// setting.
-    fn signals(self, kill_after: Option<Duration>) -> (Moment, Moment) {
+    pub(super) fn signals(self, kill_after: Option<Duration>) -> (Moment, Moment) {
         let wanted = kill_after.unwrap_or(KILL_GRACE);
         if !self.overrun.is_zero() && wanted <= self.overrun {
             let term = self.began.after(self.grace);
@@ -101,27 +81,13 @@ impl Supervisor {
     pub(super) fn interrupt(&mut self, now: Moment) {
         let Some(stop) = self.stop.filter(|_| self.guard.is_up()) else { return };
         for (fence, attempt) in &mut self.attempts {
-            let (_, kill) = stop.signals(attempt.kill_after());
-            if matches!(attempt.stage, Stage::Running) && stop.term_at(attempt) <= now {
+            let (term, kill) = stop.signals(attempt.kill_after());
+            if matches!(attempt.stage, Stage::Running) && term <= now {
                 attempt.stage = Stage::Ending;
                 let order = Order::Kill { fence: *fence, grace: kill.since(now) };
                 self.actions.push(Action::Order(order));
             }
         }
-    }
-
-    /// Returns the commands whose steps a shutdown waits for. Each now gets `SIGTERM` after its
-    /// `Input::BetweenSteps`, or at the end of its window.
-    pub(in crate::worker) fn defer_signals(&mut self) -> BTreeMap<StepWindow, Vec<Fence>> {
-        let mut windows: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let Some(stop) = self.stop else { return windows };
-        for (fence, attempt) in &mut self.attempts {
-            if attempt.may_end_between_steps && matches!(attempt.stage, Stage::Running) {
-                attempt.awaits_steps = true;
-                windows.entry(stop.step_window(attempt)).or_default().push(*fence);
-            }
-        }
-        windows
     }
 
     /// Stops the guard once the protocol has stopped.

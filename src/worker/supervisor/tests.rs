@@ -126,17 +126,11 @@ fn stop_without_a_leader_does_not_wait_for_a_cleanup_that_is_over() {
 const LEASE: Option<u64> = Some(20_000);
 
 #[test]
-fn running_step_delays_sigterm_by_half_of_the_cleanup_and_never_sigkill() {
-    let mut worker = with_leases(Source::Replica, &[LEASE, LEASE]);
+fn command_has_all_of_its_cleanup_time_after_sigterm() {
+    let mut worker = with_leases(Source::Replica, &[LEASE]);
     worker.handle_input(Input::Stop(Duration::from_secs(10)), Moment(0));
-    let window = StepWindow { start: Moment(4000), end: Moment(6500) };
-    assert_eq!(worker.defer_signals(), [(window, vec![Fence(7), Fence(8)])].into());
-    worker.handle_input(Input::BetweenSteps(Fence(7)), Moment(0));
-    fn kills<const MS: u128>(action: &Action) -> bool {
-        matches!(action, Action::Order(Order::Kill { grace, .. }) if grace.as_millis() == MS)
-    }
-    assert_eq!(when(&mut worker, u64::MAX, kills::<5000>), Some(4000));
-    assert_eq!(when(&mut worker, u64::MAX, kills::<2500>), Some(6500));
+    let kills = |it: &Action| matches!(it, Action::Order(Order::Kill { grace: KILL_GRACE, .. }));
+    assert_eq!(when(&mut worker, u64::MAX, kills), Some(4000));
 }
 
 #[test]

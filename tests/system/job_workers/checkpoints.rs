@@ -138,57 +138,33 @@ fn a_script_finishes_undisturbed_before_its_sigterm_is_due() {
 }
 
 #[test]
-fn only_running_and_nested_steps_finish_once_sigterm_is_due() {
+fn a_running_step_does_not_delay_sigterm() {
     // The cleanup takes up the whole grace period, so SIGTERM is due at once.
-    let options = ["--kill-after", "1h"];
     let mut deploy = Deploy::start("steps deploy", "1h");
     let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
-    let (wait, slow) = (gate.shell(), Gate::new(cluster, "slow"));
-    let step =
-        |name: &str, then: &str| format!("raftq step {name} -- sh -c \"note {name}; {then}\"");
-    let texts = [
-        format!("{}; raftq step a2 -- note a2 || note fallback", step("a1", &wait)),
-        format!(
-            "{}; raftq step b3 -- note b3",
-            step("b1", &format!("{wait}; raftq step b2 -- note b2"))
-        ),
-        format!(
-            "{} & {}; raftq step c3 -- note c3; wait",
-            step("c1", &slow.shell()),
-            step("c2", &wait)
-        ),
-        format!("{}; raftq step d2 -- note d2 | cat", step("d1", &wait)),
-        format!(
-            "trap 'raftq step e2 -- note e2; exit 1' TERM; {}; raftq step e3 -- note e3",
-            step("e1", &wait)
-        ),
-    ];
-    let jobs = texts.map(|text| script(cluster, &options, &text));
-    let endless = script(cluster, &options, "note endless; exec sleep 600");
-    deploy.stop_after(7);
-    let status = |id: &str| cluster.json(&["get", id])["status"].clone();
-    until("the worker is stopping", || (status(&endless) == "pending").then_some(()));
-    cluster.ok(&["cancel", &endless]);
+    let cleanup = format!("note term; {}; note cleaned; exit 1", gate.shell());
+    let work = cluster.dir().join("work");
+    let text = "(note work; exec sleep 600) & wait";
+    write_executable(&work, &format!("#!/bin/sh\nend() {{ {cleanup}; }}; trap end TERM; {text}\n"));
+    let jobs = [
+        "raftq step a -- work; note next",
+        "trap 'raftq step b2 -- note trap; exit 1' TERM; raftq step b1 -- work",
+    ]
+    .map(|text| script(cluster, &["--kill-after", "1h"], text));
+    deploy.stop_after(2);
+    until("both steps get SIGTERM", || (deploy.notes().len() == 4).then_some(()));
     gate.open();
-    until("the first job is requeued", || (status(&jobs[0]) == "pending").then_some(()));
-    assert_eq!(status(&jobs[2]), "running");
-    slow.open();
     assert_eq!(deploy.worker.exit_code(), Some(0));
-    assert_eq!(deploy.notes(), ["a1", "b1", "b2", "c1", "c2", "d1", "e1", "e2", "endless"]);
-
-    deploy.worker = Deploy::worker(&deploy.cluster, "1h");
-    jobs.iter().for_each(|id| assert_eq!(result(&deploy.cluster, id), ""));
-    let all = "a1 a2 b1 b2 b3 c1 c2 c3 d1 d2 e1 e2 e3 endless";
-    assert_eq!(deploy.notes().join(" "), all);
+    assert_eq!(deploy.notes().join(" "), "cleaned cleaned term term trap work work");
+    assert_eq!(jobs.map(|id| names(&deploy.cluster, &id).concat()), ["", "b2"]);
 }
 
 #[test]
 fn a_step_that_ignores_sigterm_is_saved_within_kill_after() {
-    // The cleanup takes up the whole grace period, and a job with an interruption limit gets no
-    // time for its steps, so SIGTERM comes at once.
+    // The cleanup takes up the whole grace period, so SIGTERM comes at once.
     let mut deploy = Deploy::start("steps kill-after", "1m");
     let (cluster, gate) = (&deploy.cluster, Gate::new(&deploy.cluster, "gate"));
-    let (wait, options) = (gate.shell(), ["--kill-after", "1m", "--interruptions", "5"]);
+    let (wait, options) = (gate.shell(), ["--kill-after", "1m"]);
     let jobs = [
         format!("raftq step x -- sh -c \"trap '' TERM; note 1; {wait}\""),
         format!("trap '' TERM; raftq step x -- sh -c \"note 2; {wait}\""),
@@ -212,7 +188,7 @@ fn a_script_cleans_up_although_its_step_cannot_be_saved() {
     let (gate, notice) = (Gate::new(&deploy.cluster, "gate"), deploy.cluster.dir().join("notice"));
     let step =
         format!("raftq step x -- sh -c \"note 1; {}\" 2>'{}'", gate.shell(), notice.display());
-    let options = ["--kill-after", "1m", "--interruptions", "5"];
+    let options = ["--kill-after", "1m"];
     script(&deploy.cluster, &options, &format!("trap 'note cleaned; exit' TERM; {step} || :"));
     until("the step runs", || (!deploy.notes().is_empty()).then_some(()));
     deploy.cluster.kill(1);
