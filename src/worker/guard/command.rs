@@ -134,10 +134,8 @@ fn supervise(
         }
         Err(error) => Verdict::failed(format!("cannot wait for the command: {error}")),
     };
-    // If all of the node's processes were signalled, an unfinished background process may have
-    // died.
-    let signal = table.lock().orphan_signal(fence);
-    let verdict = match signal.filter(|_| verdict.completed && channels.notifier.await_signal()) {
+    let signal = verdict.completed.then(|| background_signal(fence, table, channels)).flatten();
+    let verdict = match signal {
         Some(signal) => Verdict::failed(format!("{} in the background", killed_by(signal))),
         None => verdict,
     };
@@ -152,6 +150,16 @@ fn supervise(
         channels.notifier.await_signal();
     }
     add_leftovers(&left, fence, verdict)
+}
+
+/// Returns the signal if one was sent to all of the node's processes, and killed a background
+/// process of the command.
+fn background_signal(fence: Fence, table: &Shared, channels: &OutputChannels) -> Option<i32> {
+    let is_undecided = table.lock().orphan_signals(fence)?.is_undecided();
+    if is_undecided {
+        channels.notifier.await_signal();
+    }
+    table.lock().orphan_signals(fence)?.shared()
 }
 
 /// Lists the killed leftover processes in the verdict's error. The outcome does not change.

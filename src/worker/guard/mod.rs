@@ -9,6 +9,7 @@ pub mod environment;
 mod launch;
 pub mod leftover_processes;
 mod meter;
+mod orphan_signals;
 pub mod output_buffers;
 mod output_excerpt;
 pub(super) mod piped_variables;
@@ -49,7 +50,9 @@ use crate::worker::guard::meter::Meters;
 use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
 use crate::worker::guard::thread_pool::ThreadPool;
-use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, wakeup_channel};
+use crate::worker::guard::wakeups::{
+    SIGNAL_RECENT, TICK, WakeupReceiver, WakeupSender, wakeup_channel,
+};
 use crate::worker::guard_protocol::{AnyOrder, Configure, Event, Frames, Look, Order, Start};
 use crate::worker::huge_pages;
 use crate::worker::proc;
@@ -125,6 +128,8 @@ fn guard(mut surroundings: Surroundings) -> io::Result<()> {
         notifier,
         wakeup_receiver,
         is_signalled: false,
+        signals_checked_at: Moment(0),
+        forget_signal_at: None,
         lease: None,
         lease_end: Moment(0),
         tick_at: None,
@@ -166,6 +171,9 @@ struct Guard {
     wakeup_receiver: WakeupReceiver,
     /// A signal has arrived and has not been reported yet.
     is_signalled: bool,
+    signals_checked_at: Moment,
+    /// When the latest signal is no longer recent.
+    forget_signal_at: Option<Moment>,
     /// The lease deadline. `None` if no lease has arrived yet or the lease has expired.
     lease: Option<Moment>,
     /// The latest lease deadline, even if it has passed. A leased command's overtime starts here.
@@ -184,15 +192,17 @@ impl Guard {
     fn serve(&mut self, mut orders: File) -> io::Result<()> {
         let mut chunk = vec![0; READ_BYTES];
         loop {
-            self.report_signals();
             self.execute_kills();
             let timers_at = self.handle_timers(Moment::now());
             let wake_at = if self.kills.is_empty() { timers_at } else { Some(Moment::now()) };
             let [has_orders, has_rung] =
                 await_readable([orders.as_fd(), self.wakeup_receiver.as_fd()], wake_at)?;
             if has_rung {
-                self.is_signalled |= self.wakeup_receiver.drain_wakeups();
-                self.report_signals();
+                self.wakeup_receiver.drain_wakeups();
+            }
+            self.check_signals();
+            if has_rung {
+                self.notifier.signals_checked(self.signals_checked_at);
             }
             if !has_orders {
                 self.events.flush();
@@ -242,7 +252,13 @@ impl Guard {
     }
 
     /// Reports a stop signal to the node. If the queue is full, a later call retries.
-    fn report_signals(&mut self) {
+    fn check_signals(&mut self) {
+        let earliest = std::mem::replace(&mut self.signals_checked_at, Moment::now());
+        if self.wakeup_receiver.take_signal() {
+            self.is_signalled = true;
+            self.table.lock().guard_signalled(earliest);
+            self.forget_signal_at = Some(Moment::now().after(SIGNAL_RECENT));
+        }
         if self.is_signalled && self.offer(&Event::Signalled, EVENTS_MAX) {
             self.is_signalled = false;
             self.notifier.signal_reported(Moment::now());
@@ -260,6 +276,11 @@ impl Guard {
             }
         }
         let stop_at = self.table.expire_leases(self.lease_end, now);
+        if self.forget_signal_at.take_if(|at| *at <= now).is_some() {
+            // The sweep finds the orphans that the signal has killed.
+            self.table.sweep(OrphanFilter::Ownerless);
+            self.table.lock().forget_guard_signal();
+        }
         if self.tick_at.is_some_and(|at| at <= now) {
             self.events.flush();
             self.table.sweep(OrphanFilter::Ownerless);
@@ -274,7 +295,8 @@ impl Guard {
         table.time_out(now, now.after(TIMEOUT_GRACE));
         let kill_at = table.kill_due(now);
         let check_at = (!table.is_empty()).then(|| now.after(TICK_RUNNING));
-        [kill_at, stop_at, self.lease, Some(tick_at), check_at].into_iter().flatten().min()
+        let times = [kill_at, stop_at, self.lease, Some(tick_at), check_at, self.forget_signal_at];
+        times.into_iter().flatten().min()
     }
 
     /// Extends and acknowledges the lease. The acknowledgement shows that the guard is alive. The
@@ -350,6 +372,8 @@ impl Guard {
     fn end(&mut self) {
         let patience_ends = Moment::now().after(END_TIMEOUT);
         self.table.lock().is_closing = true;
+        self.check_signals();
+        self.notifier.signals_checked(Moment::NEVER);
         loop {
             let commands = self.table.take_all(KillReason::Ordered);
             let orphans = self.table.sweep(OrphanFilter::All);

@@ -15,6 +15,7 @@ use crate::client::worker_protocol::Overtime;
 use crate::collections::CollectExt;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
+use crate::worker::guard::orphan_signals::OrphanSignals;
 use crate::worker::guard::spawn::{self, PidSlot, Reaped};
 use crate::worker::proc::{self, Stat};
 use crate::worker::supervisor::signalled_commands::stop_signal;
@@ -152,8 +153,7 @@ struct Command {
     taken: Option<KillReason>,
     /// The leftover processes from the latest scan. Scans start after the first process exits.
     left: Vec<Pid>,
-    /// An external signal that killed one of the command's orphans.
-    orphan_signal: Option<i32>,
+    orphan_signals: OrphanSignals,
     /// The guard has signalled the command. The signal does not necessarily affect the verdict. If
     /// `kill_at` is `None`, the signal was `SIGKILL`.
     is_asked: bool,
@@ -320,9 +320,20 @@ impl ProcessTable {
         self.commands.get(&fence).and_then(|command| command.taken)
     }
 
-    /// Returns the external stop signal that killed one of a command's orphans, if any.
-    pub(super) fn orphan_signal(&self, fence: Fence) -> Option<i32> {
-        self.commands.get(&fence)?.orphan_signal
+    pub(super) fn orphan_signals(&self, fence: Fence) -> Option<&OrphanSignals> {
+        self.commands.get(&fence).map(|command| &command.orphan_signals)
+    }
+
+    /// Records a stop signal that the guard has received at some time after `earliest`.
+    pub(super) fn guard_signalled(&mut self, earliest: Moment) {
+        self.commands.values_mut().for_each(|it| it.orphan_signals.guard_signalled(earliest));
+    }
+
+    /// Forgets that signal for the scripts that are still running. Leftover processes may take any
+    /// time to clean up after it.
+    pub(super) fn forget_guard_signal(&mut self) {
+        let running = self.commands.values_mut().filter(|it| !it.process.has_exited());
+        running.for_each(|it| it.orphan_signals.forget_guard_signal());
     }
 
     /// Returns the slot for a starting command's pid, or `None` if the command must not run.
@@ -544,7 +555,7 @@ impl ProcessTable {
                 || command.left.contains(&pid)
         };
         if let Some(command) = self.commands.values_mut().find(is_owner).filter(|it| !it.is_asked) {
-            command.orphan_signal = Some(signal);
+            command.orphan_signals.orphan_killed(signal, Moment::now());
         }
     }
 

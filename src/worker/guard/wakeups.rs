@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -16,11 +16,11 @@ pub(super) const TICK: Duration = Duration::from_secs(1);
 
 /// After a signal kills a command, the guard waits this long to receive the same signal. Processes
 /// are signalled one by one. The node must learn about the signal before the command's exit.
-const SIGNAL_TIMEOUT: Duration = Duration::from_millis(250);
+pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// For this long after receiving a signal, the guard reports exits without waiting for another
 /// signal.
-const SIGNAL_RECENT: Duration = Duration::from_secs(1);
+pub(super) const SIGNAL_RECENT: Duration = Duration::from_secs(1);
 
 /// The sending side. Clones share the channel.
 #[derive(Clone, Debug)]
@@ -29,9 +29,17 @@ pub(super) struct WakeupSender(Arc<SenderState>);
 #[derive(Debug)]
 struct SenderState {
     end: UnixStream,
+    progress: Mutex<Progress>,
+    on_progress: Condvar,
+}
+
+/// What the guard's loop has done about signals.
+#[derive(Debug, Default)]
+struct Progress {
     /// When a signal was last reported to the node.
-    signal_reported: Mutex<Option<Moment>>,
-    on_report: Condvar,
+    reported_at: Option<Moment>,
+    /// The loop has handled all signals that arrived before this time.
+    checked_at: Moment,
 }
 
 /// The receiving side, owned by the guard's loop.
@@ -54,7 +62,7 @@ pub(super) fn wakeup_channel() -> io::Result<(WakeupSender, WakeupReceiver)> {
         signal_hook::flag::register(signal, Arc::clone(&signalled))?;
         signal_hook::low_level::pipe::register(signal, end.try_clone()?)?;
     }
-    let state = SenderState { end, signal_reported: Mutex::default(), on_report: Condvar::new() };
+    let state = SenderState { end, progress: Mutex::default(), on_progress: Condvar::new() };
     Ok((WakeupSender(Arc::new(state)), WakeupReceiver { stream, signalled }))
 }
 
@@ -71,27 +79,45 @@ impl WakeupSender {
     /// Records that a signal was reported to the node, and wakes the threads waiting for that
     /// report.
     pub(super) fn signal_reported(&self, now: Moment) {
-        *self.0.signal_reported.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
-        self.0.on_report.notify_all();
+        self.progress().reported_at = Some(now);
+        self.0.on_progress.notify_all();
     }
 
-    /// Waits briefly for the guard to report a signal to the node. Returns `false` on timeout.
-    pub(super) fn await_signal(&self) -> bool {
-        let signal_reported = self.0.signal_reported.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_unreported = |signal_reported: &mut Option<Moment>| {
-            signal_reported.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
+    /// Records that the loop has handled all signals that arrived before `at`.
+    pub(super) fn signals_checked(&self, at: Moment) {
+        self.progress().checked_at = at;
+        self.0.on_progress.notify_all();
+    }
+
+    /// Waits briefly for the guard to report a signal to the node. After the timeout, waits for one
+    /// turn of the guard's loop, which may have stalled.
+    pub(super) fn await_signal(&self) {
+        let is_unreported = |progress: &mut Progress| {
+            progress.reported_at.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
         };
-        let waited =
-            self.0.on_report.wait_timeout_while(signal_reported, SIGNAL_TIMEOUT, is_unreported);
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        let changed = &self.0.on_progress;
+        let waited = changed.wait_timeout_while(self.progress(), SIGNAL_TIMEOUT, is_unreported);
+        let (progress, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+        if wait.timed_out() {
+            let timed_out_at = Moment::now();
+            self.wake();
+            drop(changed.wait_while(progress, |it| it.checked_at < timed_out_at));
+        }
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl WakeupReceiver {
-    /// Drains the wakeups. Returns whether a signal has arrived since the last call.
-    pub(super) fn drain_wakeups(&mut self) -> bool {
+    pub(super) fn drain_wakeups(&mut self) {
         let mut buffer = [0; 64];
         while self.stream.read(&mut buffer).is_ok_and(|count| count > 0) {}
+    }
+
+    /// Returns whether a signal has arrived since the last call.
+    pub(super) fn take_signal(&self) -> bool {
         self.signalled.swap(false, Ordering::Relaxed)
     }
 }
@@ -99,5 +125,28 @@ impl WakeupReceiver {
 impl AsFd for WakeupReceiver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_for_a_signal_outlasts_a_stalled_loop() {
+        let (mut stream, end) = UnixStream::pair().unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let state = SenderState { end, progress: Mutex::default(), on_progress: Condvar::new() };
+        let (sender, began) = (WakeupSender(Arc::new(state)), Moment::now());
+        let own = sender.clone();
+        let waiter = std::thread::Builder::new().spawn(move || {
+            own.await_signal();
+            own.progress().reported_at.is_some()
+        });
+        stream.read_exact(&mut [0]).expect("the timeout wakes the loop");
+        sender.signals_checked(began);
+        sender.signal_reported(Moment::now());
+        sender.signals_checked(Moment::now());
+        assert!(waiter.unwrap().join().unwrap());
     }
 }

@@ -56,6 +56,37 @@ fn command_whose_last_process_is_signalled_with_the_guard_has_not_completed() {
 }
 
 #[test]
+fn background_work_that_a_stop_killed_fails_its_command_however_late_that_ends() {
+    let mut guard = Guard::new("cut-off-late");
+    guard.lease(LONG);
+    let cleanup = |fence: u64, code: u8| {
+        let wait = "while :; do sleep 0.05; done";
+        format!("sh -c 'trap \"sleep 2; exit {code}\" TERM; echo $$ > slow{fence}; {wait}' &")
+    };
+    let work = |fence: u64| format!("sleep 600 & echo $! > work{fence}");
+    guard.shell(1, &format!("echo $$ > shell1; {} {}", cleanup(1, 0), work(1)));
+    guard.shell(2, &format!("echo $$ > shell2; {}", cleanup(2, 143)));
+    guard.shell(3, &format!("({}); sleep 3", work(3)));
+    // This script outlives the signal, and then stops its own helper.
+    let helper = "until [ -e go ]; do sleep 0.05; done; kill $(cat work4)";
+    guard.shell(4, &format!("({}); {helper}", work(4)));
+    let pids = ["work1", "slow1", "slow2", "work3"].map(|file| guard.pid_in(file));
+    ["shell1", "shell2"].into_iter().for_each(|file| gone(guard.pid_in(file)));
+    for pid in [Pid::from_child(&guard.child)].into_iter().chain(pids) {
+        kill_process(pid, Signal::TERM).unwrap();
+    }
+    let ends = std::iter::repeat_with(|| guard.events.recv_timeout(PATIENCE).unwrap());
+    let errors = ends.filter_map(|event| {
+        let Event::Ended { verdict, .. } = event else { return None };
+        Some(verdict.error.unwrap_or_default())
+    });
+    let errors: Vec<String> = errors.take(3).collect();
+    assert_eq!(errors, ["killed by signal 15 (SIGTERM) in the background"; 3]);
+    File::create(guard.folder.join("go")).unwrap();
+    assert!(guard.ended(4).0.completed);
+}
+
+#[test]
 fn leftover_daemon_is_terminated_and_reported() {
     let mut guard = Guard::new("daemon");
     let folder = guard.folder.display().to_string();
