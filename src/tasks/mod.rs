@@ -15,7 +15,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 pub(crate) use pool::{BlockingTask, Pool};
 
-/// Runs reads of the queue, file operations and blocking handlers.
+/// Runs reads of the queue and file operations.
 static BLOCKING: Pool = Pool::new("blocking");
 
 /// Runs DNS lookups, which can block for seconds.

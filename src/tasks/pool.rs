@@ -17,7 +17,7 @@ use std::{io, thread};
 use futures::FutureExt;
 use futures::channel::oneshot;
 
-/// Maximum threads of one pool. Each caller has its own bound on the work that it queues.
+/// Default maximum threads of a pool. Each caller has its own bound on the work that it queues.
 const THREADS_MAX: usize = 500;
 
 /// A thread that is not reserved exits after this long without work.
@@ -33,6 +33,7 @@ type Start = fn(&str, Box<dyn FnOnce() + Send>) -> io::Result<()>;
 pub(crate) struct Pool {
     name: &'static str,
     start: Start,
+    threads_max: usize,
     state: Mutex<State>,
     queued: Condvar,
 }
@@ -65,7 +66,13 @@ impl Pool {
             reserved: 0,
             failed_starts: 0,
         };
-        Self { name, start, state: Mutex::new(state), queued: Condvar::new() }
+        let state = Mutex::new(state);
+        Self { name, start, threads_max: THREADS_MAX, state, queued: Condvar::new() }
+    }
+
+    pub(crate) const fn with_threads_max(mut self, threads_max: usize) -> Self {
+        self.threads_max = threads_max;
+        self
     }
 
     /// Ensures that the pool has at least `count` threads for the rest of the process.
@@ -97,7 +104,7 @@ impl Pool {
     fn enqueue(&'static self, task: Task) {
         let mut state = self.lock();
         state.tasks.push_back(task);
-        let grows = state.busy + state.tasks.len() > state.threads && state.threads < THREADS_MAX;
+        let grows = state.threads < self.threads_max.min(state.busy + state.tasks.len());
         state.threads += usize::from(grows);
         drop(state);
         self.queued.notify_one();

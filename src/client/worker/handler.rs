@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::future::{Future, pending};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -17,12 +17,18 @@ use crate::client::worker::redaction::redact;
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker::scope::Caller;
 use crate::jobs::job::attempt::Attempt;
-use crate::jobs::job::{Body, ERROR_BYTES_MAX, Verdict};
+use crate::jobs::job::{Body, ERROR_BYTES_MAX, Verdict, WORKER_SLOTS_MAX};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
-use crate::tasks;
+use crate::tasks::Pool;
 use crate::types::QueueName;
 use crate::wire::refusal::cut;
+
+/// A thread for each slot of the largest worker, and as many for abandoned handlers.
+const THREADS_MAX: usize = 2 * WORKER_SLOTS_MAX as usize;
+
+/// Runs the blocking handlers of all workers in this process.
+static THREADS: Pool = Pool::new("blocking").with_threads_max(THREADS_MAX);
 
 /// An attempt's result, and what happens next if it failed.
 pub(crate) type Ended = (Verdict, NextStep);
@@ -58,7 +64,7 @@ where
     })
 }
 
-/// Wraps a blocking handler, which runs on the blocking thread pool.
+/// Wraps a blocking handler, which runs on a thread of its own.
 pub(crate) fn of_blocking<M, H, O, E>(handler: H) -> Handler
 where
     H: Fn(Context, Bytes) -> Result<O, E> + Returns<M, O> + Send + Sync + 'static,
@@ -69,19 +75,55 @@ where
         let limit = context.result_bytes_max();
         let handler = Arc::clone(&handler);
         let execution = context.execution();
-        tasks::spawn_blocking(move || {
+        let work = move || {
             // The thread continues if the attempt is abandoned.
             let _execution = execution;
             let running = context.clone();
             let _entered = running.scope().enter(Caller::Handler);
+            if let Err(failure) = check_may_start(&running) {
+                return verdict(Err(failure));
+            }
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
                 Ok(Err(error)) => verdict(Err(failure(error, &running))),
                 Err(panic) => verdict(Err(panicked(panic.as_ref(), &running))),
             }
-        })
-        .boxed()
+        };
+        THREADS.run(work).boxed()
     })
+}
+
+/// A blocking handler may have waited for a thread or for its inputs, and cannot be dropped. The
+/// worker ignores this failure, like any result of an abandoned attempt.
+pub(super) fn check_may_start(context: &Context) -> Result<(), Failure> {
+    match context.is_abandoned() {
+        true => Err(Failure::new("the attempt was abandoned before its handler started")),
+        false => Ok(()),
+    }
+}
+
+/// Keeps a handler's panics from its worker, also those of its destructors and of its error's
+/// `Display`.
+struct Contained<'a> {
+    future: BoxFuture<'static, Ended>,
+    context: &'a Context,
+}
+
+impl Contained<'_> {
+    async fn run(mut self) -> Ended {
+        let ended = AssertUnwindSafe(&mut self.future).catch_unwind().await;
+        ended.unwrap_or_else(|panic| verdict(Err(panicked(panic.as_ref(), self.context))))
+    }
+}
+
+impl Drop for Contained<'_> {
+    fn drop(&mut self) {
+        let future = std::mem::replace(&mut self.future, pending().boxed());
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(future))) {
+            let failure = panicked(panic.as_ref(), self.context);
+            log::warn!("job {} was abandoned, and {}", self.context.id(), failure.message());
+        }
+    }
 }
 
 /// Runs an attempt, including its unfinished steps.
@@ -95,7 +137,10 @@ pub(crate) fn run(
             // Defer the call, so that all of the handler runs on the application's runtime.
             let handler = Arc::clone(handler);
             return async move {
-                let handling = async { handler(context.clone(), payload).await };
+                let handling = async {
+                    let future = handler(context.clone(), payload);
+                    Contained { future, context: &context }.run().await
+                };
                 let (mut verdict, next) = context.scope().run(handling).await;
                 context.add_log_to(&mut verdict);
                 (verdict, next)
@@ -154,10 +199,19 @@ fn panicked(panic: &(dyn Any + Send), context: &Context) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use futures::future::join_all;
+
     use super::*;
+    use crate::client::clock;
     use crate::client::inputs::InputSource;
+    use crate::client::moment::Moment;
+    use crate::client::worker::context::{Abandoned, ContextHandle, Lease};
     use crate::jobs::job::OUTPUT_BYTES_MAX;
     use crate::jobs::job::attempt::JobDetails;
+    use crate::tasks;
     use crate::types::{Fence, JobId};
 
     fn assignment(body: Body) -> Attempt {
@@ -180,15 +234,57 @@ mod tests {
     }
 
     fn ended(handler: Handler, body: Body) -> Ended {
+        let (attempt, _hold) = start(handler, body);
+        tasks::block_on(attempt)
+    }
+
+    fn start(handler: Handler, body: Body) -> (BoxFuture<'static, Ended>, ContextHandle) {
         let handlers = Handlers::from([(QueueName::new("mail").unwrap(), handler)]);
-        let assignment = assignment(body);
-        let (context, _hold) = Context::new(
-            &assignment,
-            InputSource::Fixed([].into()),
-            Default::default(),
-            futures::channel::mpsc::channel(1).0,
-        );
-        tasks::block_on(run(&handlers, context, assignment))
+        let (assignment, lease) = (assignment(body), Lease::default());
+        lease.set(Moment::NEVER);
+        let wake = futures::channel::mpsc::channel(1).0;
+        let (context, hold) = Context::new(&assignment, InputSource::Fixed([].into()), lease, wake);
+        (run(&handlers, context, assignment), hold)
+    }
+
+    #[test]
+    fn blocking_handlers_of_many_slots_all_run_at_once() {
+        const SLOTS: usize = 600;
+        static STARTED: AtomicUsize = AtomicUsize::new(0);
+        let deadline = clock::now().after(Duration::from_secs(60));
+        let handler = of_blocking(move |_, _| {
+            STARTED.fetch_add(1, Ordering::SeqCst);
+            while STARTED.load(Ordering::SeqCst) < SLOTS && clock::now() < deadline {
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            if STARTED.load(Ordering::SeqCst) == SLOTS { Ok(()) } else { Err("too few threads") }
+        });
+        let start = |_| start(Arc::clone(&handler), Body::Payload(Bytes::new()));
+        let (attempts, _holds): (Vec<_>, Vec<_>) = (0..SLOTS).map(start).unzip();
+        assert!(tasks::block_on(join_all(attempts)).iter().all(|(verdict, _)| verdict.completed));
+    }
+
+    #[test]
+    fn blocking_handler_does_not_start_once_it_is_abandoned() {
+        let handler = of_blocking(|_, _| Ok::<_, String>(()));
+        let (attempt, hold) = start(handler, Body::Payload(Bytes::new()));
+        hold.mark_abandoned(Abandoned::TimedOut);
+        assert!(!tasks::block_on(attempt).0.completed);
+    }
+
+    #[test]
+    fn panic_in_the_display_of_an_error_fails_its_attempt_alone() {
+        struct Unprintable;
+        impl std::fmt::Display for Unprintable {
+            fn fmt(&self, _: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                panic!("no text")
+            }
+        }
+        let asynchronous = of_async(|_, _| async { Err::<Bytes, _>(Unprintable) });
+        for handler in [asynchronous, of_blocking(|_, _| Err::<Bytes, _>(Unprintable))] {
+            let error = handle(handler, Body::Payload(Bytes::new())).error.unwrap();
+            assert_eq!(error, "the handler panicked: no text");
+        }
     }
 
     #[test]
@@ -245,7 +341,7 @@ mod tests {
 
     #[test]
     fn failure_says_what_happens_next() {
-        let days = |days: u64| std::time::Duration::from_secs(days * 86_400);
+        let days = |days: u64| Duration::from_secs(days * 86_400);
         let too_long = "cannot retry after 31d: the maximum is 30d; no";
         for (failure, next, error) in [
             (Failure::from("no"), NextStep::Usual, "no"),

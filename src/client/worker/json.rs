@@ -14,7 +14,7 @@ use crate::client::json::{CHAIN, FAN_IN, TASK, TASK_INPUT, decode, encode};
 use crate::client::worker::Worker;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
-use crate::client::worker::handler::{Handler, failed, of_async, of_blocking};
+use crate::client::worker::handler::{Handler, check_may_start, failed, of_async, of_blocking};
 use crate::tasks;
 use crate::types::QueueName;
 
@@ -164,6 +164,7 @@ where
 {
     of_blocking(move |context: Context, payload| {
         let argument = tasks::block_on(argument(&context, payload))?;
+        check_may_start(&context)?;
         encode_result(&context, &handler(context.clone(), argument)?)
     })
 }
