@@ -4,10 +4,11 @@ use std::error::Error;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{env, process, thread};
 
-use raftq::{Client, Context, Failure, Task, Worker};
+use futures::TryFutureExt;
+use raftq::{Client, Context, Cursor, Failure, Task, Worker};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -33,6 +34,24 @@ struct Steps {
     count: u32,
     pause_ms: u64,
     hold_at: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct Phases {
+    name: String,
+    shape: Shape,
+    cleanup_ms: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Shape {
+    Outside,
+    Inside,
+    Commit,
+    Next,
+    Nested,
+    Parallel,
 }
 
 #[derive(Deserialize)]
@@ -117,6 +136,113 @@ async fn steps(job: Context, task: Steps) -> Result<Vec<String>, Failure> {
     Ok(values)
 }
 
+/// The actions of the task `phases`.
+struct Actions<'a> {
+    job: &'a Context,
+    name: &'a str,
+}
+
+impl Actions<'_> {
+    fn note(&self, event: &str) -> Result<(), Failure> {
+        Ok(record(self.name, &format!("{event}@{}", UNIX_EPOCH.elapsed()?.as_millis()))?)
+    }
+
+    async fn pause(&self) -> Result<(), Failure> {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        if self.job.is_abandoned() { Err(Failure::new("aborted")) } else { Ok(()) }
+    }
+
+    async fn hang(&self) -> Result<(), Failure> {
+        self.note("hang")?;
+        loop {
+            self.pause().await?;
+        }
+    }
+
+    async fn wait(&self) -> Result<(), Failure> {
+        self.note("wait")?;
+        while !Path::new(&format!("{}.release", self.name)).exists() {
+            self.pause().await?;
+        }
+        Ok(())
+    }
+
+    async fn commit(&self) -> Result<(), Failure> {
+        tokio::time::sleep(Duration::from_millis(280)).await;
+        self.pause().await?;
+        self.note("commit")
+    }
+
+    async fn save(&self, cursor: &mut Cursor<u32>) -> Result<(), Failure> {
+        cursor.save(cursor.value() + 1).await?;
+        self.note("save")
+    }
+
+    async fn step(
+        &self,
+        name: &str,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let work = || async {
+            self.note(&format!("run:{name}"))?;
+            work.await
+        };
+        self.job.step(name, work).await
+    }
+
+    async fn run(&self, shape: Shape) -> Result<(), Failure> {
+        let mut saves = self.job.cursor("saves", 0).await?;
+        match shape {
+            Shape::Outside => self.hang().await,
+            Shape::Inside => self.step("a", self.hang()).await,
+            Shape::Commit => {
+                self.step("a", self.wait()).await?;
+                self.commit().await
+            }
+            Shape::Next => {
+                self.step("a", self.wait()).await?;
+                self.commit().await?;
+                self.step("b", self.commit()).await
+            }
+            Shape::Nested => {
+                let outer = async {
+                    self.wait().await?;
+                    self.step("b", self.commit()).await?;
+                    self.save(&mut saves).await
+                };
+                self.step("a", outer).await?;
+                self.save(&mut saves).await?;
+                self.hang().await
+            }
+            Shape::Parallel => {
+                let first = async {
+                    self.step("a", self.wait().and_then(|()| self.commit())).await?;
+                    self.commit().await
+                };
+                let second = self.wait().and_then(|()| self.step("b", self.commit()));
+                let (first, second) = tokio::join!(first, second);
+                first.and(second)
+            }
+        }
+    }
+}
+
+/// This handler blocks, because an abort would drop an async one before its cleanup.
+fn phases(job: Context, Phases { name, shape, cleanup_ms }: Phases) -> Result<(), Failure> {
+    let actions = Actions { job: &job, name: &name };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let result = runtime.block_on(actions.run(shape));
+    if result.is_err() {
+        actions.note("abort")?;
+        for _ in 0..cleanup_ms / 100 {
+            actions.note("cleaning")?;
+            thread::sleep(Duration::from_millis(100));
+        }
+        actions.note("cleaned")?;
+    }
+    result
+}
+
 async fn misuse(job: Context, Misuse { bytes }: Misuse) -> Result<(), Failure> {
     for _ in 0..2 {
         job.step("twice", || async { Ok::<_, Failure>("x".repeat(bytes)) }).await?;
@@ -139,6 +265,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .register_blocking(Task::new("fail"), fail)
         .register_blocking(Task::new("crash"), crash)
         .register_blocking(Task::new("quotes"), quotes)
+        .register_blocking(Task::new("phases"), phases)
         .register(Task::new("steps"), steps)
         .register(Task::new("misuse"), misuse);
     let worker = match env::var("SCENARIO_VERSION")? == "new" {

@@ -53,8 +53,8 @@ impl Context {
     ///
     /// A step runs **at least once**: if the worker dies before the save, the step runs again. A
     /// blocking handler can call this through any `block_on`. When a stopping worker's grace period
-    /// ends, a running step gets half of the job's `kill_after` to finish. A step that returns
-    /// after its attempt was abandoned is not saved.
+    /// ends, a running step and the code after it get half of the job's `kill_after`, at most 5 s.
+    /// A step that returns after its attempt was abandoned is not saved.
     ///
     /// Dropping this future drops `work`, so run parallel steps with `join!`, not `try_join!`. The
     /// result of finished work is still saved, and a second call with the name returns it.

@@ -210,8 +210,8 @@ impl ContextHandle {
     }
 
     /// Ends the grace period, and returns what the shutdown has to wait for.
-    pub(super) fn close_steps(&self, now: Moment) -> Steps {
-        match self.state.scope.close(now) {
+    pub(super) fn close_steps(&self) -> Steps {
+        match self.state.scope.close() {
             Steps::Running if !self.state.details.may_end_between_steps() => Steps::Idle,
             steps @ (Steps::Unused | Steps::Idle | Steps::Running) => steps,
         }

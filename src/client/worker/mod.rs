@@ -274,8 +274,8 @@ impl Worker {
     /// when it becomes idle after `raftq worker drain NAME`.
     ///
     /// A stopping worker starts no new jobs. After the grace period, it abandons and requeues the
-    /// unfinished jobs. A step that is running then first gets half of the job's `kill_after` to
-    /// finish. Interrupted attempts do not count as failures.
+    /// unfinished jobs. A job that is in a step first gets half of its `kill_after`, at most 5 s,
+    /// but starts no further step. Interrupted attempts do not count as failures.
     ///
     /// Dropping this future drops the handlers. The cluster considers the worker lost after 3 s.
     ///
@@ -426,7 +426,7 @@ impl WorkerLoop {
             }
             if protocol.is_grace_over(now) {
                 for (fence, running) in &self.running {
-                    protocol.note_steps(*fence, running.hold.close_steps(now));
+                    protocol.note_steps(*fence, running.hold.close_steps());
                 }
             }
             self.finish_returned(&mut protocol, now);

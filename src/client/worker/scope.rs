@@ -8,13 +8,9 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use crate::client::clock;
-use crate::client::moment::Moment;
 use crate::client::worker_protocol::Steps;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
-
-/// How long a shutdown waits after the last step, in case the handler has nothing left to do.
-const RETURN_TIME: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// The code that this thread is running, and the address of its scope.
@@ -49,8 +45,9 @@ struct State {
     outcome: Option<(Verdict, NextStep)>,
     /// A step was held back, so the attempt has no result.
     is_incomplete: bool,
-    /// The end of [`RETURN_TIME`].
-    returns_by: Moment,
+    /// A step was running when the grace period ended. The handler continues after that step, until
+    /// it ends or asks for another step while none is running.
+    may_continue: bool,
     /// Wakes [`Scope::run`] when no step is running.
     waker: Option<Waker>,
 }
@@ -67,9 +64,6 @@ impl Drop for Unfinished {
         let mut state = self.scope.state();
         state.running -= 1;
         state.running_early -= usize::from(self.is_early);
-        if state.is_closed && self.is_early {
-            state.returns_by = clock::now().after(RETURN_TIME);
-        }
         let waker = if state.running == 0 { state.waker.take() } else { None };
         drop(state);
         waker.into_iter().for_each(Waker::wake);
@@ -98,6 +92,7 @@ impl Scope {
         let result = self.run_as(Caller::Handler, handler).await;
         if self.state().is_incomplete {
             // The handler has given up on a step that was held back. The worker will abandon it.
+            self.state().may_continue = false;
             return pending().await;
         }
         self.state().outcome = Some(result);
@@ -135,10 +130,11 @@ impl Scope {
     }
 
     /// Lets only nested steps start from now on, and returns what the steps are doing.
-    pub(super) fn close(&self, now: Moment) -> Steps {
+    pub(super) fn close(&self) -> Steps {
         let mut state = self.state();
         state.is_closed = true;
-        if state.running > 0 || (now < state.returns_by && !state.is_incomplete) {
+        state.may_continue |= state.running_early > 0 && !state.is_incomplete;
+        if state.running > 0 || state.may_continue {
             Steps::Running
         } else if state.has_steps {
             Steps::Idle
@@ -167,6 +163,7 @@ impl Scope {
         };
         if state.is_closed && !may_be_nested {
             state.is_incomplete = true;
+            state.may_continue &= state.running_early > 0;
             return None;
         }
         let is_early = !state.is_closed;
@@ -187,5 +184,40 @@ impl Scope {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn scope() -> Arc<Scope> {
+        let scope = Scope::new(Duration::from_secs(5));
+        scope.note_use();
+        scope
+    }
+
+    #[test]
+    fn handler_continues_until_it_asks_for_a_step_while_none_is_running() {
+        let scope = scope();
+        let _entered = scope.enter(Caller::Handler);
+        let step = scope.begin_step().unwrap();
+        assert_eq!(scope.close(), Steps::Running);
+        assert!(scope.begin_step().is_none());
+        drop(step);
+        drop(scope.begin_save());
+        assert_eq!(scope.close(), Steps::Running);
+        assert!(scope.begin_step().is_none());
+        assert_eq!(scope.close(), Steps::Idle);
+    }
+
+    #[test]
+    fn handler_in_no_step_gets_only_the_time_for_its_save() {
+        let scope = scope();
+        drop(scope.begin_step());
+        let save = scope.begin_save();
+        assert_eq!(scope.close(), Steps::Running);
+        drop(save);
+        assert_eq!(scope.close(), Steps::Idle);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
 use crate::client::worker_protocol::{
-    AttemptState, Interruption, Order, Running, Runs, WorkerProtocol,
+    AttemptState, Interruption, Order, Running, Runs, Steps, WorkerProtocol,
 };
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::job::Verdict;
@@ -255,8 +255,9 @@ impl WorkerProtocol {
         if stopped.and_then(|it| self.steps_deadline(it)).is_some_and(|end| now < end) {
             return;
         }
-        if let Some(end) = stopped.and_then(|it| self.cleanup_deadline(it)) {
-            return self.abandon(fence, why, Some(end.max(now.after(STOP_TIME))));
+        if let Some(attempt) = stopped.filter(|it| it.steps != Steps::Unused) {
+            let kill_at = now.after(attempt.kill_after().max(STOP_TIME));
+            return self.abandon(fence, why, Some(kill_at));
         }
         match self.ending.get(&fence).map(|ending| ending.why) {
             // A timed-out attempt counts as a failure, so its job must not simply be requeued.

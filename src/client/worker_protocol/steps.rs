@@ -1,16 +1,21 @@
 //! How a handler's steps delay a shutdown after its grace period.
 
+use std::time::Duration;
+
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::{AttemptState, WorkerProtocol};
 use crate::types::Fence;
+
+/// Maximum wait for running steps. It comes on top of the grace period and the cleanup.
+const STEP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// What a handler's steps are doing after the grace period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Steps {
     Unused,
-    /// The handler is abandoned, and has until the end of its `kill_after` to clean up.
+    /// The handler is abandoned, and then has its `kill_after` to clean up.
     Idle,
-    /// The handler continues, for up to half of its `kill_after`.
+    /// The handler continues, for up to half of its `kill_after` or [`STEP_WAIT_MAX`].
     Running,
 }
 
@@ -37,12 +42,6 @@ impl WorkerProtocol {
     /// Returns when a shutdown stops waiting for a handler's running steps.
     pub(super) fn steps_deadline(&self, attempt: &AttemptState) -> Option<Moment> {
         let stop = self.stop.as_ref().filter(|_| attempt.steps == Steps::Running)?;
-        Some(stop.grace_end.after(attempt.kill_after() / 2))
-    }
-
-    /// Returns when a shutdown stops waiting for the cleanup of a handler with steps.
-    pub(super) fn cleanup_deadline(&self, attempt: &AttemptState) -> Option<Moment> {
-        let stop = self.stop.as_ref().filter(|_| attempt.steps != Steps::Unused)?;
-        Some(stop.grace_end.after(attempt.kill_after()))
+        Some(stop.grace_end.after(STEP_WAIT_MAX.min(attempt.kill_after() / 2)))
     }
 }

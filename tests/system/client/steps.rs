@@ -144,7 +144,12 @@ async fn deployed(job: Context, name: String, events: Events) -> Result<(), Fail
             let fast = async { step(2, "!go").await.and(step(3, "!go").await) };
             try_join!(step(1, "!slow"), fast).map(drop)
         }
-        "last" => step(1, "!go").await,
+        "last" => {
+            step(1, "!go").await?;
+            // This stands for a commit, which outlasts the abort of another job.
+            events.until("!slow").await;
+            Ok(())
+        }
         "impatient" => {
             step(1, "!go").await?;
             step(2, "!go").now_or_never().unwrap_or(Ok(()))
@@ -387,6 +392,39 @@ async fn a_step_that_is_dropped_during_its_save_can_be_called_again() {
     let error = finished(&client, submit(&client, job("")).await).await.error.unwrap();
     assert!(error.contains("is used twice"), "{error}");
     assert_eq!(events.effects(), ["Ok(1)"]);
+}
+
+/// Like a tokio `Runtime`, which must not be dropped in async code.
+struct PanicsOnDrop;
+
+impl Drop for PanicsOnDrop {
+    fn drop(&mut self) {
+        panic!("expected");
+    }
+}
+
+#[tokio::test]
+async fn a_panic_in_the_drop_of_an_abandoned_handler_spares_the_worker() {
+    let ((_cluster, client), events) = (start("rust-drop-panic"), Events::default());
+    let worker = worker(&client, &events, |_, name, events| async move {
+        let _value = if name == "neighbour" { None } else { Some(PanicsOnDrop) };
+        events.add(&name);
+        events.until(if name == "neighbour" { "!go" } else { "!never" }).await;
+        Ok(())
+    });
+    let running = Running::start(worker.grace(Duration::ZERO));
+    let mut ids = Vec::new();
+    let timed = job("timed").timeout(Duration::from_secs(1));
+    for job in [job("neighbour"), job("cancelled"), job("stopped"), timed] {
+        ids.push(submit(&client, job).await);
+    }
+    until("all jobs run", async || events.effects().len() == ids.len()).await;
+    client.cancel(&[ids[1]]).await.unwrap();
+    assert_eq!(finished(&client, ids[3]).await.error.unwrap(), "timed out after 1s");
+    events.add("!go");
+    let neighbour = finished(&client, ids[0]).await;
+    assert_eq!((neighbour.status, neighbour.attempt), (Status::Completed, 1));
+    running.stop(&client, ids[2], async {}).await;
 }
 
 #[tokio::test]

@@ -229,7 +229,7 @@ fn stopping_worker_reports_interruptions_once_it_is_known_to_drain() {
 }
 
 #[test]
-fn running_steps_get_half_of_kill_after_and_cleanup_gets_the_rest() {
+fn cleanup_gets_all_of_kill_after_once_the_wait_for_steps_is_over() {
     let mut protocol = running(Runs::Handlers, (6..=9).map(leased).collect());
     protocol.stop(at(10));
     [6, 7, 8].into_iter().for_each(|fence| protocol.note_steps(Fence(fence), Steps::Running));
@@ -245,7 +245,21 @@ fn running_steps_get_half_of_kill_after_and_cleanup_gets_the_rest() {
     assert_eq!(running_at(&mut protocol, 2509), [8]);
     assert_eq!(running_at(&mut protocol, 2510), [0; 0]);
     let ends = [7, 8, 9].map(|fence| protocol.ending[&Fence(fence)].kill_at);
-    assert_eq!(ends, [5010, 5010, 510].map(|ms| Some(at(ms))));
+    assert_eq!(ends, [5020, 7510, 510].map(|ms| Some(at(ms))));
+}
+
+#[test]
+fn wait_for_steps_is_half_of_kill_after_and_at_most_five_seconds() {
+    for (kill_after_ms, wait_ms) in [(2000, 1000), (10_000, 5000), (10_002, 5000), (60_000, 5000)] {
+        let mut protocol = running(Runs::Handlers, vec![leased(7)]);
+        protocol.running.values_mut().for_each(|it| it.attempt.kill_after_ms = Some(kill_after_ms));
+        protocol.stop(at(0));
+        protocol.note_steps(Fence(7), Steps::Running);
+        protocol.step(at(wait_ms - 1));
+        assert!(protocol.ending.is_empty());
+        protocol.step(at(wait_ms));
+        assert_eq!(protocol.ending[&Fence(7)].kill_at, Some(at(wait_ms + kill_after_ms)));
+    }
 }
 
 #[test]
