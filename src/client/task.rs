@@ -154,6 +154,26 @@ impl<A, R> fmt::Debug for Task<A, R> {
 
 impl Worker {
     /// Like [`Worker::task`], with the queue, the name and the types of a declared [`Task`].
+    ///
+    /// An `async` closure cannot capture shared state, such as a database pool or a [`Client`].
+    /// Use a plain closure that clones the state for each attempt:
+    ///
+    /// ```no_run
+    /// use raftq::{Client, Task, Worker};
+    ///
+    /// const ORDER: Task<u64, ()> = Task::new("order");
+    /// const SHIP: Task<u64, ()> = Task::new("ship");
+    ///
+    /// # fn example(client: Client) {
+    /// let worker = Worker::new(&client).register(ORDER, move |_, order| {
+    ///     let client = client.clone();
+    ///     async move {
+    ///         client.submit(SHIP.job(&order)?).await?;
+    ///         Ok(())
+    ///     }
+    /// });
+    /// # }
+    /// ```
     #[must_use]
     pub fn register<H, A, F, R>(self, task: Task<A, R>, handler: H) -> Self
     where

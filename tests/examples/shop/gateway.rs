@@ -12,15 +12,22 @@ pub(super) struct Response {
     pub(super) retry_after: Duration,
 }
 
-/// Responds with 402 above the card's limit, and with 429 to the first of every 100 other requests.
-/// A real provider uses the idempotency key to charge only once if a job runs twice.
-pub(super) async fn charge(_idempotency_key: JobId, cents: u64) -> Response {
-    static REQUESTS: AtomicU64 = AtomicU64::new(0);
-    tokio::time::sleep(Duration::from_millis(20)).await;
-    let status = match cents {
-        _ if cents > CARD_LIMIT_CENTS => 402,
-        _ if REQUESTS.fetch_add(1, Ordering::Relaxed).is_multiple_of(100) => 429,
-        _ => 200,
-    };
-    Response { status, retry_after: Duration::from_millis(100) }
+/// Shared by all attempts, as an HTTP client or a database pool would be.
+#[derive(Default)]
+pub(super) struct Gateway {
+    requests: AtomicU64,
+}
+
+impl Gateway {
+    /// Responds with 402 above the card's limit, and with 429 to the first of every 100 other
+    /// requests. A real provider uses the idempotency key to charge only once if a job runs twice.
+    pub(super) async fn charge(&self, _idempotency_key: JobId, cents: u64) -> Response {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        let status = match cents {
+            _ if cents > CARD_LIMIT_CENTS => 402,
+            _ if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(100) => 429,
+            _ => 200,
+        };
+        Response { status, retry_after: Duration::from_millis(100) }
+    }
 }

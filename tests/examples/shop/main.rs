@@ -13,11 +13,13 @@ mod tasks;
 mod web;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use raftq::admin::GroupRuleChange;
 use raftq::{Client, Cron, QueueName, Worker};
 use tokio::signal::unix::{SignalKind, signal};
 
+use gateway::Gateway;
 use tasks::{CHARGE, REPORT, TOTAL, charge, report, total};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -56,10 +58,11 @@ async fn apply(client: &Client) -> Result<(), Error> {
 
 async fn work(client: &Client) -> Result<(), Error> {
     let mut terminate = signal(SignalKind::terminate())?;
+    let gateway = Arc::new(Gateway::default());
     Worker::new(client)
         .slots(32)
         .spawn_with(|attempt| drop(tokio::spawn(attempt)))
-        .register(CHARGE, charge)
+        .register(CHARGE, move |job, cents| charge(job, gateway.clone(), cents))
         .register(TOTAL, total)
         .register(REPORT, report)
         .run(async { terminate.recv().await.unwrap_or_default() })

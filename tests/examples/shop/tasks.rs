@@ -1,9 +1,12 @@
 //! The shop's tasks, and the jobs of one checkout.
 
+use std::sync::Arc;
+
 use raftq::{Client, Context, Failure, SubmittedFanIn, Task};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, gateway};
+use super::Error;
+use super::gateway::Gateway;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Order {
@@ -27,9 +30,13 @@ pub(super) struct Invoice {
 pub(super) const CHARGE: Task<u64, Receipt> =
     Task::new("charge").queue("shop").defaults(|job| job.retries(5));
 
-pub(super) async fn charge(job: Context, cents: u64) -> Result<Receipt, Failure> {
+pub(super) async fn charge(
+    job: Context,
+    gateway: Arc<Gateway>,
+    cents: u64,
+) -> Result<Receipt, Failure> {
     job.log(format!("charging {cents} cents"));
-    let response = gateway::charge(job.id(), cents).await;
+    let response = gateway.charge(job.id(), cents).await;
     match response.status {
         200 => Ok(Receipt { payment: job.id().to_string(), cents }),
         402 => Err(Failure::final_("card declined")),
@@ -67,7 +74,8 @@ mod tests {
     #[tokio::test]
     async fn a_declined_card_is_not_retried() -> Result<(), raftq::Error> {
         let attempt = TestAttempt::new(CHARGE.job(&999_999)?.group("ada"))?;
-        assert_eq!(charge(attempt.context(), 999_999).await, Err(Failure::final_("card declined")));
+        let result = charge(attempt.context(), Arc::default(), 999_999).await;
+        assert_eq!(result, Err(Failure::final_("card declined")));
         Ok(())
     }
 }
