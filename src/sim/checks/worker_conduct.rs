@@ -174,7 +174,11 @@ impl ConductChecker {
             Request::ReleaseJobs(_) | Request::RegisterWorker(_) | Request::RegisterProcess(..)
                 if !self.open_report.is_empty() =>
             {
-                Err(format!("sends {} before a leader has answered its reports", request.name()))
+                Err(format!(
+                    "sent {} with reports outstanding; expected it to wait for a leader's \
+                     response to them",
+                    request.name()
+                ))
             }
             Request::RegisterWorker(registration) => self.registers(registration),
             _ => Ok(()),
@@ -188,9 +192,11 @@ impl ConductChecker {
         self.open_report = updates.clone().map(|it| it.fence).collect();
         let mut completed = updates.filter(|it| it.verdict.completed);
         match completed.find(|it| !it.verdict.output.ends_with(b"\n")) {
-            Some(cut) => {
-                Err(format!("calls a command completed that was cut off: job {}", cut.job))
-            }
+            Some(cut) => Err(format!(
+                "reported job {} as completed although its command was cut off; expected a \
+                 failure or a release",
+                cut.job
+            )),
             None => Ok(()),
         }
     }
@@ -198,13 +204,15 @@ impl ConductChecker {
     fn registers(&mut self, new: &Registration) -> Result<(), Violation> {
         if let Some(former) = self.blameless.filter(|it| new.gave_up != Some(*it)) {
             return Err(format!(
-                "has jobs pay for an end that none of them caused: that of {former}"
+                "registered without giving up incarnation {former}; expected its jobs to keep \
+                 their attempts, because none caused the exit"
             ));
         }
         match std::mem::take(&mut self.bystanders).first() {
-            Some(fence) if new.gave_up.is_none() => {
-                Err(format!("has fence {fence} pay for a guard that its neighbour has killed"))
-            }
+            Some(fence) if new.gave_up.is_none() => Err(format!(
+                "charged an attempt to fence {fence} after another job killed the guard; expected \
+                 it to be released without cost"
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -219,7 +227,8 @@ impl ConductChecker {
         match now.saturating_sub(self.acknowledged.0) {
             unheard if unheard < lease_ms => Ok(()),
             unheard => Err(format!(
-                "runs a command without a lease: fence {fence}, unheard for {unheard} ms"
+                "is running fence {fence} {unheard} ms after its last acknowledged request; \
+                 expected it to stop within the lease of {lease_ms} ms"
             )),
         }
     }
