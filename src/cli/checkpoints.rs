@@ -22,6 +22,7 @@ use crate::clock;
 use crate::jobs::checkpoints::limits::{VALUE_BYTES_MAX, name_fault, value_fault};
 use crate::jobs::checkpoints::{CheckpointKind, CheckpointWrite, Operation, other_kind};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
+use crate::phrases::STEP_FAILED;
 use crate::tasks::block_on;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Code, Request};
@@ -130,7 +131,7 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         send(&CheckpointWrite { operation, value: output.clone(), duration_ms, ..claim })?;
     } else {
         // The web UI looks for this line.
-        narrate(&format!("raftq: step {:?} failed", args.name));
+        narrate(&STEP_FAILED.with([&format!("{:?}", args.name)]));
     }
     out.bytes(&output).and_then(|()| out.flush()).map(|()| code)
 }

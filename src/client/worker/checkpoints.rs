@@ -20,6 +20,7 @@ use crate::jobs::checkpoints::limits::{name_fault, totals_fault, used_twice};
 use crate::jobs::checkpoints::{
     Checkpoint, CheckpointKind, CheckpointWrite, Operation, other_kind,
 };
+use crate::phrases::STEP_FAILED;
 use crate::tasks;
 use crate::types::Millis;
 use crate::wire::message::{Code, Request};
@@ -143,7 +144,7 @@ impl Context {
         let has_failed = value.as_ref().is_err_and(|it| it.next().retry_after_ms().is_none());
         if has_failed && !self.is_abandoned() {
             // The web UI looks for this line.
-            self.log(format!("raftq: step {name:?} failed"));
+            self.log(STEP_FAILED.with([&format!("{name:?}")]));
         }
         let value = value?;
         let duration_ms = Some(clock::now().0.saturating_sub(started.0));

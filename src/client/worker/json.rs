@@ -15,6 +15,7 @@ use crate::client::worker::Worker;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::handler::{Handler, check_may_start, failed, of_async, of_blocking};
+use crate::phrases::NOT_UNDERSTOOD;
 use crate::tasks;
 use crate::types::QueueName;
 
@@ -125,7 +126,7 @@ fn dispatcher(tasks: Tasks) -> Handler {
         match tasks.get(name) {
             Some(handler) => handler(context, payload),
             None => {
-                let why = format!("this worker does not know the task {name}");
+                let why = format!("{NOT_UNDERSTOOD}know the task {name}");
                 failed(declined(why))
             }
         }
@@ -199,7 +200,7 @@ async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Res
         }
     };
     decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
-        true => declined(format!("this worker does not know the argument: {why}")),
+        true => declined(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
         false => Failure::final_(format!("cannot parse the argument: {why}")),
     })
 }

@@ -12,6 +12,7 @@ use crate::jobs::duration::format_ms;
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_error};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::output_limit;
+use crate::phrases::{KILLED_BY, TIMED_OUT};
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::accounting::Account;
@@ -25,7 +26,7 @@ use crate::worker::guard::process_table::{KillReason, OrphanFilter, Shared};
 use crate::worker::guard::wakeups::TICK;
 use crate::worker::guard_protocol::{Event, Measurement, Start};
 use crate::worker::output_files::Writer;
-use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT, was_asked_to_end};
+use crate::worker::supervisor::signalled_commands::was_asked_to_end;
 
 /// Maximum time spent reading output after a command exits. The limit is needed because an escaped
 /// process may hold the pipe forever. Later writes by that process get `SIGPIPE`.

@@ -39,6 +39,7 @@ use rustix::stdio::{stdin, stdout};
 use rustix::thread::set_name;
 
 use crate::jobs::job::WORKER_SLOTS_MAX;
+use crate::phrases::CANNOT_START;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::frame_writer::FrameWriter;
@@ -361,7 +362,7 @@ impl Guard {
             table.threads -= 1;
         }
         self.outputs.close(fence, Moment::now());
-        let why = format!("cannot start a thread for the command: {error}");
+        let why = format!("{CANNOT_START}a thread for the command: {error}");
         // If the queue is full, exit, so that the node releases all jobs. Otherwise the node would
         // wait for this command forever.
         let is_sent = self.offer(&Event::Unfit { fence, why }, EVENTS_MAX);
