@@ -12,7 +12,7 @@ import functools
 import hashlib
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from kombu.compression import compress
@@ -55,6 +55,8 @@ PART_BYTES = JOB_BYTES_MAX // 2 - 1024
 # No binding matches these properties, so a subscriber of 0.5.0 skips a part.
 UNROUTABLE = {"delivery_info": {"exchange": None, "routing_key": ""}}
 INCOMPLETE_MESSAGES_MAX = 256
+# Has the properties of a large reply that follows, since Celery waits for only a second.
+ANNOUNCES = "announces"
 
 Listener = Callable[[Envelope], None]
 
@@ -76,8 +78,12 @@ class Broadcaster:
     def publish(self, queue: str, envelope: Envelope, is_housekeeping: bool) -> None:
         if queue == REPLIES and (token := self._cluster.settings.token):
             envelope = {**envelope, "body": _masked(envelope["body"], token)}
-        messages = _fitted(envelope) if is_housekeeping else [encode(envelope)]
-        check_size(b"[%b]" % messages[0])
+        messages: Iterable[bytes]
+        if is_housekeeping:
+            messages = _fitted(envelope, is_announced=queue == REPLIES)
+        else:
+            messages = [message := encode(envelope)]
+            check_size(b"[%b]" % message)
         if queue != EVENTS or not self.buffers_events:
             try:
                 for message in messages:
@@ -87,6 +93,7 @@ class Broadcaster:
                     _warn(f"celery publish {queue}", f"cannot publish to queue {queue}: {error}")
                 raise
             return
+        messages = list(messages)
         with self._lock:
             self._events.extend(messages)
             self._event_bytes += sum(map(len, messages))
@@ -182,22 +189,30 @@ class Broadcaster:
             return queue in self._listeners
 
 
-def _fitted(envelope: Envelope) -> list[bytes]:
-    """Returns messages that each fit a job. Every release can read kombu's compression."""
-    message = encode(envelope)
-    if len(message) + 2 > JOB_BYTES_MAX and "compression" not in envelope["headers"]:
+def _fits(message: bytes) -> bool:
+    return len(message) + len(b"[]") <= JOB_BYTES_MAX
+
+
+def _fitted(envelope: Envelope, is_announced: bool) -> Iterator[bytes]:
+    """Yields messages that each fit a job. Every release can read kombu's compression."""
+    if len(envelope["body"]) < JOB_BYTES_MAX and _fits(message := encode(envelope)):
+        yield message
+        return
+    if is_announced:
+        yield encode({"properties": UNROUTABLE, ANNOUNCES: envelope["properties"]})
+    if "compression" not in envelope["headers"]:
         body, method = compress(envelope["body"], "zlib")
         headers = {**envelope["headers"], "compression": method}
-        message = encode({**envelope, "body": body, "headers": headers})
-    if len(message) + 2 <= JOB_BYTES_MAX:
-        return [message]
+        envelope = {**envelope, "body": body, "headers": headers}
+    if _fits(message := encode(envelope)):
+        yield message
+        return
     text, starts = message.decode("latin-1"), range(0, len(message), PART_BYTES)
-    part = {
-        "properties": UNROUTABLE,
-        "part_of": envelope["properties"][NONCE],
-        "count": len(starts),
-    }
-    return [encode({**part, "start": at, "body": text[at : at + PART_BYTES]}) for at in starts]
+    part = {"properties": UNROUTABLE, "part_of": envelope["properties"][NONCE]}
+    for at in starts:
+        yield encode(
+            {**part, "count": len(starts), "start": at, "body": text[at : at + PART_BYTES]}
+        )
 
 
 def _masked(body: str | bytes, token: str) -> str | bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import threading
+import time
 import uuid
 import weakref
 from collections.abc import Callable
@@ -18,7 +19,7 @@ from kombu.utils import json
 
 from .._core import PERMISSION_DENIED, RaftqError, Report, _warn
 from . import _history, _jobs, _retries, _routing
-from ._broadcasts import BROADCASTS, EVENTS, REPLIES
+from ._broadcasts import ANNOUNCES, BROADCASTS, EVENTS, REPLIES
 from ._cluster import in_background, kombu_errors
 from ._consumer import JobConsumer
 from ._intake import Delivery
@@ -42,6 +43,8 @@ TRANSIENT = 1  # a delivery mode
 QUEUED = "queued"
 UNDRAINED_BROADCASTS_MAX = 10_000
 CLOSE_S = 5.0
+# How long a caller waits for a large reply that has been announced.
+ANNOUNCED_S = 30.0
 NOT_DURABLE = (
     "queue {} is not durable, because exchange {} is a fanout: each running consumer gets every "
     "message, and none is stored. Use a topic exchange, or set auto_delete"
@@ -76,23 +79,29 @@ class _Subscription:
 
     def close(self) -> None:
         self.callback = None
+        if REPLIES in self._feeds:
+            self._inbox.expected.clear()
         for feed in self._feeds:
             self._channel.transport.broadcaster.unsubscribe(feed, self._receive)
 
     def _receive(self, envelope: Envelope) -> None:
-        route = envelope["properties"]["delivery_info"]
+        properties = envelope.get(ANNOUNCES) or envelope["properties"]
+        route, nonce = properties["delivery_info"], properties.get(NONCE, "")
         exchange, key = route["exchange"], route["routing_key"]
         queues = {it.queue for it in self._bindings if it.exchange == exchange and it.matches(key)}
         if all(it in envelope.get(QUEUED, ()) and self._channel.takes_jobs(it) for it in queues):
             return
-        if self._room.acquire(blocking=False):
+        if ANNOUNCES in envelope:
+            self._inbox.expected[nonce] = time.monotonic() + ANNOUNCED_S
+        elif self._room.acquire(blocking=False):
             message = to_message(envelope, self._channel, str(uuid.uuid4()))
-            self._inbox.put(functools.partial(self._deliver, message), is_urgent=True)
+            self._inbox.put(functools.partial(self._deliver, message, nonce), is_urgent=True)
         else:
             _warn("celery inbox", "dropping broadcasts, because their consumer is too slow")
 
-    def _deliver(self, message: Any) -> bool:
+    def _deliver(self, message: Any, nonce: str) -> bool:
         self._room.release()
+        self._inbox.expected.pop(nonce, None)
         if callback := self.callback:
             callback(message)
         return callback is not None

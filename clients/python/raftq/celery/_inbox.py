@@ -25,6 +25,8 @@ class Inbox:
         self._writer.setblocking(False)
         self._urgent: collections.deque[Action] = collections.deque()
         self._others: collections.deque[Action] = collections.deque()
+        # The deadline of each announced message. Until then, `drain` does not time out.
+        self.expected: dict[str, float] = {}
 
     def put(self, action: Action, is_urgent: bool = False) -> None:
         (self._urgent if is_urgent else self._others).append(action)
@@ -46,7 +48,8 @@ class Inbox:
         while not self.run_one():
             if self._urgent or self._others:
                 continue
-            left = None if deadline is None else deadline - time.monotonic()
+            end = None if deadline is None else max([deadline, *self.expected.values()])
+            left = None if end is None else end - time.monotonic()
             if left is not None and left <= 0:
                 raise socket.timeout()
             self._receive(left)

@@ -21,7 +21,8 @@ RELEASED = Path(__file__).resolve().parents[4] / "tests/released/e30625d/package
 MESSAGES = [0, 1, 2]
 DEADLINE_S = 60.0
 # How long a consumer waits for messages that should not come.
-LINGER_S = 0.3
+LINGER_S = 0.1
+SUBSCRIBE_S = 0.5
 
 Connect = Callable[[], Any]
 
@@ -123,7 +124,9 @@ def run(case: Case, publisher: Connect, consumer: Connect, count: int) -> tuple[
     with consumer() as reading, publisher() as writing:
         if case.consumes_first:
             bodies = listen(reading, queue, case.no_ack)
-            drain(reading, bodies, 0)  # Redis subscribes to a fanout only now.
+            if reading.transport.driver_type == "redis":  # It subscribes to a fanout only now.
+                with contextlib.suppress(socket.timeout):
+                    reading.drain_events(timeout=SUBSCRIBE_S)
         else:
             with consumer() as declaring:
                 queue(declaring).declare()

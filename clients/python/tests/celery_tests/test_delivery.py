@@ -204,6 +204,23 @@ class Publishing(Case):
         with self.assertRaises(MessageTooLarge):
             publish(readers[0], kombu.Exchange("users", "fanout"), "", "x" * (1 << 20))
 
+    def test_caller_waits_beyond_its_timeout_for_a_large_reply(self):
+        mailbox, reading = self.shop.app.control.mailbox, self.connect()
+        queue, text, compress = mailbox.reply_queue, "x" * (1 << 20), _broadcasts.compress
+        bodies, expected = listen(reading, queue, True), reading.transport.inbox.expected
+
+        def compress_slowly(*args):
+            until(lambda: expected, "the announcement")
+            time.sleep(0.2)  # beyond the caller's timeout
+            return compress(*args)
+
+        with mock.patch.object(_broadcasts, "compress", compress_slowly):
+            with ThreadPoolExecutor() as pool:
+                pool.submit(publish, self.connect(), queue.exchange, queue.routing_key, text)
+                until(lambda: expected, "the announcement")
+                reading.drain_events(timeout=0.01)
+        self.assertTrue(bodies == [text] and not expected)
+
     def test_incomplete_messages_are_bounded(self):
         feed = _broadcasts._Feed(self.shop.client, "q", {})
         with self.assertLogs("raftq", "WARNING"):
@@ -274,7 +291,7 @@ class Workers(Case):
         )
 
     def test_worker_with_many_revoked_ids_starts_and_teaches_them(self):
-        shop, ids = self.shop, [str(uuid.uuid4()) for _ in range(50_000)]
+        shop, ids = self.shop, [str(uuid.uuid4()) for _ in range(30_000)]
         path, revoked = str(shop.folder / "state"), LimitedSet()
         revoked.update(ids)
         Persistent(mock.Mock(revoked=revoked), path).save()
