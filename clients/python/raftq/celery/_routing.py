@@ -202,7 +202,8 @@ def _tolerating_rejection(binding: Binding) -> Iterator[None]:
 
 
 def _warn_unknown(binding: Binding, reason: object) -> None:
-    _warn(f"celery {binding}", f"only publishers that declare {binding} will use it: {reason}")
+    text = f"only publishers that declare {binding} will use it: {reason}"
+    _warn(f"celery bindings {binding.exchange}", text)
 
 
 @functools.lru_cache(maxsize=BINDINGS_MAX)
