@@ -202,14 +202,14 @@ mod tests {
         let cancelled = Seen { status: Status::Cancelled, result: 7, ..ENDED };
         assert_red(&good(), &[(ONE, cancelled)], "expected a report or a cancel");
         let with = |record| good().into_iter().chain([record]).collect::<Vec<_>>();
-        assert_red(&with(assigned(TWO, 1, 20)), &[(ONE, ENDED)], "fence 20 is of");
+        assert_red(&with(assigned(TWO, 1, 20)), &[(ONE, ENDED)], "fence 20 was given");
     }
 
     #[test]
     fn attempts_rise_with_tokens() {
         let mut records = good();
         records.push(assigned(ONE, 3, 15));
-        assert_red(&records, &[(ONE, ENDED)], "the later 20");
+        assert_red(&records, &[(ONE, ENDED)], "then attempt 2 under fence 20");
     }
 
     #[test]
