@@ -37,7 +37,7 @@ export class Route {
     this.#startAt(1);
   }
 
-  /** Notes the address that has accepted a connection, which may not be the first that was tried. */
+  /** Notes the address that has accepted a connection, which may not be the first one tried. */
   connected(ip: string | undefined, turn: number): void {
     const index = this.#ring.findIndex(({ address }) => address === ip);
     if (turn === this.#turn && index > 0) this.#startAt(index);
