@@ -27,13 +27,14 @@ const SECRET_PARTS: [&str; 9] = [
 ];
 
 /// These words only end like a secret's.
-const HARMLESS_WORDS: &str = "PWD OLDPWD ALLPASS BANDPASS COMPASS ENCOMPASS FIRSTPASS GOPASS \
-    HIGHPASS KEEPASS LASTPASS LOWPASS MULTIPASS NOPASS ONEPASS OVERPASS RENDERPASS SECONDPASS \
-    SINGLEPASS SUBPASS SURPASS TRESPASS TWOPASS UNDERPASS";
+const HARMLESS_WORDS: &str = "PWD OLDPWD ALLPASS BACKWARDPASS BANDPASS COMPASS DEPTHPASS ENCOMPASS \
+    FIRSTPASS FORWARDPASS GOPASS HIGHPASS KEEPASS LASTPASS LLVMPASS LOWPASS MULTIPASS NOPASS \
+    ONEPASS OVERPASS RENDERPASS SECONDPASS SINGLEPASS SUBPASS SURPASS THIRDPASS TRESPASS TWOPASS \
+    UNDERPASS";
 const HARMLESS_ENDINGS: [&str; 2] = ["ASKPASS", "BYPASS"];
 
-/// A value is likely a secret if its lower-case form contains one of these.
-const SECRET_TEXTS: [&str; 30] = [
+/// A value is likely a secret if its lower-case form contains one of these...
+const SECRET_TEXTS: [&str; 13] = [
     "private key-----",
     "password=",
     "passwd=",
@@ -45,6 +46,12 @@ const SECRET_TEXTS: [&str; 30] = [
     "api-key=",
     "authorization=",
     "bearer ",
+    "authorization:basic",
+    "authorization:token",
+];
+
+/// ...or one of these parameters, unless its value is known to be harmless...
+const SECRET_PARAMETERS: [&str; 8] = [
     "accountkey=",
     "accesskey=",
     "sharedaccesssignature=",
@@ -53,12 +60,13 @@ const SECRET_TEXTS: [&str; 30] = [
     "?sig=",
     "&sig=",
     "-signature=",
-    "authorization: ",
-    "authorization:basic",
-    "authorization:token",
-    "api-key: ",
-    "cookie: ",
-    "-token: ",
+];
+
+/// ...or one of these headers, unless a setting or a sentence follows...
+const SECRET_HEADERS: [&str; 4] = ["authorization: ", "api-key: ", "cookie: ", "-token: "];
+
+/// ...or a path below one of these.
+const WEBHOOKS: [&str; 5] = [
     "hooks.slack.com/",
     "hooks.zapier.com/",
     "webhook.office.com/",
@@ -92,6 +100,53 @@ const TOKEN_SCHEMES: [&str; 5] = ["https", "nats", "tls", "redis", "rediss"];
 
 /// A name with one of these probably describes a connection.
 const CONNECTION_PARTS: [&str; 6] = ["PROXY", "DB", "DATABASE", "URL", "URI", "CONN"];
+
+/// These words contain one of those only by chance.
+const UNCONNECTED_WORDS: &str = "BROADBAND BUILDBOT CAPTURING CLOUDBUILD CONFIGURING CONNECTOME \
+    CURIOSITY CYBERSECURITY DBG DBSCAN DBUS DURING FEATURIZER FEEDBACK HANDBOOK HEURISTIC \
+    HEURISTICS HOURLY IMDB IMPURITY IPDB LLDB MANUFACTURING MATURITY MEASURING MISSOURI PURITY \
+    SANDBOX SANDBOXED SANDBOXES SANDBOXING SECURITIES SECURITY SPURIOUS TOURISM TURING WANDB \
+    ZURICH";
+
+/// Beside such a word, one of these still suggests a login.
+const LOGIN_PARTS: &str = "ACCESS ACCOUNT ADDR ADMIN AMQP BROKER CRED ENDPOINT FTP GATEWAY HOST \
+    LDAP LOGIN MONGO POSTGRES REDIS REGISTRY REMOTE SERVER SMTP SQL SSH TARGET UPSTREAM USER";
+
+/// A name that ends with one of these holds a label or a sentence.
+const LABEL_WORDS: &str = "BODY COMMENT CONTACT DESCRIPTION EMAIL GROUP IMAGE LABEL MESSAGE MODEL \
+    MSG NAME NOTE NOTES OWNER PROJECT SUBJECT SUMMARY TAG TAGS TITLE TYPE VERSION";
+
+/// These values choose a behaviour.
+const SETTINGS: &str = "always disabled enabled false ignore never no none null off on optional \
+    required skip strict true warn yes";
+
+/// A parameter whose last word is one of these names a column, a record or an algorithm.
+const FIELDS: &str = "asc at category chr chrom chrx chry city col column count country created \
+    date day desc email gene id index label level month name price region row sample score sha \
+    size status tag time timestamp title type updated v value version year";
+
+/// A parameter with one of these extensions names a file.
+const EXTENSIONS: &str = "asc bam csv gz html jpg json jsonl log parquet pdf png sig tar tsv txt \
+    vcf xml yaml yml zip";
+
+/// After `authorization: `, these start the subject of a commit.
+const VERBS: &str = "add allow avoid bump change check clarify disable do document don't drop \
+    enable ensure fix handle implement improve make move prevent refactor reject remove rename \
+    replace require return revert rotate set simplify stop support update use validate";
+
+/// These precede the credentials in a header.
+const AUTH_SCHEMES: &str = "api apikey basic bot digest key negotiate ntlm oauth password secret \
+    ssws token";
+
+/// In these URLs, the user is a container or an account, however long it is.
+const NAME_SCHEMES: &str = "abfs abfss az clickhouse hdfs mariadb mongodb mssql mysql oci \
+    postgres postgresql rsync smb snowflake trino wasb wasbs";
+
+/// The longest run of letters that is taken for a word.
+const WORD_BYTES_MAX: usize = 16;
+
+/// A shorter text is not taken for a password merely because it has a digit.
+const PASSWORD_BYTES_MIN: usize = 6;
 
 /// These look like the user in `user:password@host`.
 const ADDRESS_SCHEMES: [&str; 4] = ["mailto", "npm", "sip", "xmpp"];
@@ -167,16 +222,83 @@ fn is_secret(name: &str, value: &str) -> bool {
     let text = value.to_ascii_lowercase();
     is_named && !value.is_empty() && !is_path()
         || SECRET_TEXTS.iter().any(|part| text.contains(part))
+        || after(&text, &SECRET_PARAMETERS).any(|rest| !is_harmless_parameter(rest))
+        || after(&text, &SECRET_HEADERS).any(|rest| !is_harmless_header(rest, &name))
+        || after(&text, &WEBHOOKS).any(|path| !["", "services", "services/"].contains(&path))
         || has_secret_key(&text)
-        || text.match_indices("://").any(|(at, _)| is_url_with_secret(text.split_at(at)))
-        || text.split(' ').any(|word| is_login(word, &name))
+        || value.match_indices("://").any(|(at, _)| is_url_with_secret(value.split_at(at)))
+        || value.split(' ').any(|word| is_login(word, &name))
         || value.len() >= TOKEN_BYTES_MIN && TOKEN_PREFIXES.iter().any(|it| value.starts_with(it))
+}
+
+/// Returns the rest of `text` after each occurrence of a mark.
+fn after<'a>(text: &'a str, marks: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
+    marks.iter().flat_map(move |mark| {
+        text.match_indices(*mark).map(move |(at, found)| text.split_at(at + found.len()).1)
+    })
+}
+
+fn is_listed(word: &str, list: &str) -> bool {
+    list.split(' ').any(|it| it == word)
+}
+
+fn is_label(name: &str) -> bool {
+    is_listed(name.rsplit('_').next().unwrap_or_default(), LABEL_WORDS)
+}
+
+/// Returns whether `text` has only lower-case letters and `others`, and is not too long for a word.
+fn is_word(text: &str, others: &str) -> bool {
+    (1..=WORD_BYTES_MAX).contains(&text.len())
+        && text.chars().all(|it| it.is_ascii_lowercase() || others.contains(it))
+}
+
+/// Returns whether `text` has groups of digits with these maximum lengths.
+fn is_number(text: &str, separator: char, digits_max: &[usize]) -> bool {
+    text.split(separator).count() == digits_max.len()
+        && text.split(separator).zip(digits_max).all(|(group, max)| {
+            (1..=*max).contains(&group.len()) && group.bytes().all(|it| it.is_ascii_digit())
+        })
+}
+
+/// Recognizes an empty value, a setting, and a placeholder such as `${name}`.
+fn is_setting(text: &str) -> bool {
+    let is_placeholder = [("${", '}'), ("{", '}'), ("<", '>')].iter().any(|(open, close)| {
+        let inside = text.strip_prefix(*open).and_then(|it| it.strip_suffix(*close));
+        inside.is_some_and(|it| it.split('_').all(|word| is_word(word, "")))
+    });
+    is_placeholder || ["", "%s", "{}"].contains(&text) || is_listed(text, SETTINGS)
+}
+
+/// Checks the value that starts `rest`. Its length proves nothing, because real keys can be short.
+fn is_harmless_parameter(rest: &str) -> bool {
+    let value = rest.trim_start_matches([' ', '"', '\'']).split(['&', ' ']).next();
+    let value = value.unwrap_or_default().trim_end_matches(['"', '\'']);
+    let stem = value.trim_end_matches(|it: char| it.is_ascii_digit());
+    let digits = value.strip_prefix(stem).unwrap_or_default();
+    let is_field = is_word(stem, "_")
+        && is_listed(stem.rsplit('_').next().unwrap_or_default(), FIELDS)
+        && (digits.len() <= 2 || stem == "sha");
+    is_setting(value)
+        || is_switch(value)
+        || is_field
+        || is_number(value, '.', &[2, 4])
+        || is_number(value, '-', &[4, 2, 2])
+        || value.rsplit_once('.').is_some_and(|(_, it)| is_listed(it, EXTENSIONS))
+}
+
+/// Checks the text after the name of a header, which may instead be the topic of a sentence.
+fn is_harmless_header(rest: &str, name: &str) -> bool {
+    let line = rest.trim_start_matches([' ', '\n']).split('\n').next().unwrap_or_default();
+    let Some((first, others)) = line.split_once(' ') else { return is_setting(line) };
+    let second = others.split(' ').next().unwrap_or_default();
+    let are_words = is_word(first, "") && is_word(second, "-,.");
+    is_listed(first, VERBS) || is_label(name) && are_words && !is_listed(first, AUTH_SCHEMES)
 }
 
 fn is_secret_word(word: &str, value: &str) -> bool {
     let word = word.trim_end_matches(|it: char| it.is_ascii_digit());
     let is_harmless = || {
-        HARMLESS_WORDS.split(' ').any(|it| it == word)
+        is_listed(word, HARMLESS_WORDS)
             || HARMLESS_ENDINGS.iter().any(|end| word.ends_with(end))
             || word != "PASS" && word.ends_with("PASS") && is_switch(value)
     };
@@ -198,8 +320,9 @@ fn has_secret_key(text: &str) -> bool {
     let mut separators = text.match_indices("\":\"").chain(text.match_indices("\"=\""));
     separators.any(|(at, separator)| {
         let (key, rest) = text.split_at(at);
-        let is_empty = rest.strip_prefix(separator).is_some_and(|it| it.starts_with('"'));
-        !is_empty && SECRET_KEYS.iter().any(|end| key.ends_with(end))
+        let value = rest.strip_prefix(separator).and_then(|it| it.split_once('"'));
+        SECRET_KEYS.iter().any(|end| key.ends_with(end))
+            && !value.is_some_and(|(value, _)| is_setting(value))
     })
 }
 
@@ -208,11 +331,19 @@ fn is_url_with_secret((before, rest): (&str, &str)) -> bool {
     let url = rest.trim_start_matches("://").split(' ').next().unwrap_or_default();
     let (authority, path) = url.split_once('/').unwrap_or((url, ""));
     if let Some((user, _)) = authority.rsplit_once('@') {
-        let is_token = user.len() >= TOKEN_BYTES_MIN && user.chars().all(char::is_alphanumeric);
-        let is_redis_user = user == "default" && !before.ends_with("https");
+        let scheme = before.rsplit(|it: char| !it.is_ascii_alphanumeric() && it != '+').next();
+        let scheme = scheme.unwrap_or_default().to_ascii_lowercase();
+        // Services that share a terminal use a token as the user of SSH.
+        let is_name = scheme.split('+').any(|it| {
+            is_listed(it, NAME_SCHEMES)
+                || ["ssh", "sftp"].contains(&it) && user.bytes().all(|it| it.is_ascii_lowercase())
+        });
+        let is_token =
+            !is_name && user.len() >= TOKEN_BYTES_MIN && user.chars().all(char::is_alphanumeric);
+        let is_redis_user = user.eq_ignore_ascii_case("default") && !scheme.ends_with("https");
         return user.contains(':')
             || is_token
-            || !is_redis_user && TOKEN_SCHEMES.iter().any(|it| before.ends_with(it));
+            || !is_redis_user && TOKEN_SCHEMES.iter().any(|it| scheme.ends_with(it));
     }
     // If a password has a slash, its start looks like a port, but is no number.
     let first_host = authority.split(',').next().unwrap_or_default();
@@ -228,15 +359,39 @@ fn is_login(word: &str, name: &str) -> bool {
     let (flag, user) = user.rsplit_once('=').unwrap_or(("", user));
     let is_user = !user.is_empty()
         && user.chars().all(|it| it.is_ascii_alphanumeric() || "_.-".contains(it))
-        && !ADDRESS_SCHEMES.contains(&user);
+        && !ADDRESS_SCHEMES.iter().any(|it| user.eq_ignore_ascii_case(it));
+    let host = host.to_ascii_lowercase();
     let is_socket = host.starts_with("tcp(") || host.starts_with("unix(");
     let port = host.split('/').next().and_then(|it| it.split_once(':')).map_or("", |it| it.1);
-    let has_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-    let context = format!("{name} {flag}").to_ascii_uppercase();
-    let is_host = (has_port || CONNECTION_PARTS.iter().any(|part| context.contains(part)))
+    let is_time = is_number(&host, ':', &[2, 2]);
+    let has_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()) && !is_time;
+    let is_host = (has_port || suggests_login(name, flag, user, password, &host))
         && !host.starts_with("sha256:");
     let is_password = !password.is_empty() && !password.ends_with(':');
     is_user && is_password && (is_socket || is_host && !password.contains('/'))
+}
+
+/// Returns whether the name or the flag describes a connection. A word such as `SANDBOX` may still
+/// hold a login, so the other words and the parts of the value decide.
+fn suggests_login(name: &str, flag: &str, user: &str, password: &str, host: &str) -> bool {
+    let context = format!("{name} {flag}").to_ascii_uppercase();
+    let words = context.split(|it: char| !it.is_ascii_alphabetic());
+    let (unconnected, connected): (Vec<&str>, Vec<&str>) = words
+        .filter(|word| CONNECTION_PARTS.iter().any(|part| word.contains(part)))
+        .partition(|word| is_listed(word, UNCONNECTED_WORDS));
+    if !connected.is_empty() || unconnected.is_empty() {
+        return !connected.is_empty();
+    }
+    let is_short = password.len() < PASSWORD_BYTES_MIN && is_word(password, "0123456789.-_");
+    let is_plain = (is_short || is_word(password, ".-_") || is_number(password, '.', &[2, 2, 2]))
+        && !["changeme", "passw", "pw", "secret"].iter().any(|it| password.contains(it));
+    let is_subdomain = host.split('.').count() > 2 && host.ends_with(char::is_alphabetic);
+    let host = host.to_ascii_uppercase();
+    LOGIN_PARTS.split(' ').any(|part| context.contains(part) || host.contains(part))
+        || host.starts_with("DB")
+        || is_number(&host, '.', &[3; 4])
+        || ["admin", "app", "root"].contains(&user)
+        || (is_subdomain || !is_plain) && !is_label(name)
 }
 
 #[cfg(test)]
