@@ -124,8 +124,11 @@ impl Level {
     /// The level after that of version 0.4.0. `docs/levels.md` lists what it changes.
     pub(crate) const ELEMENTS: Self = Self(10);
 
+    /// The level after that of version 0.5.0. `docs/levels.md` lists what it changes.
+    pub(crate) const ARRAY_RESULTS: Self = Self(11);
+
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self::ELEMENTS;
+    pub const NEWEST: Self = Self::ARRAY_RESULTS;
 
     /// Returns the next level.
     #[must_use]

@@ -527,11 +527,11 @@ impl Machine {
     }
 
     /// Returns the bytes that count against the resident limit. From [`Level::STORED`] on, this
-    /// excludes payloads on disk.
+    /// excludes payloads on disk. Spares never count, because they yield their space.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         match self.counts_memory_alone() {
-            true => self.memory_bytes(),
+            true => self.memory_bytes() - self.indexes.results().spare_memory_bytes(),
             false => self.bytes(),
         }
     }

@@ -8,7 +8,8 @@
 //! From [`Level::RESILIENCE`] on, a failed reader keeps its inputs until it is purged. That can
 //! take months, so those inputs are *evicted* if an unfinished reader needs their space.
 //!
-//! From [`Level::ELEMENTS`] on, the readers of an array are also readers of its elements.
+//! From [`Level::ELEMENTS`] on, the readers of an array are also readers of its elements. An
+//! element without a reader may become a spare (`spares.rs`), which yields to every input.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -31,15 +32,19 @@ use crate::types::{JobId, Level};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::queue) struct ReaderState {
     usage: InputUse,
+    /// The reader of a retained job, or the array of a spare.
     retained_for: Option<JobId>,
+    is_spare: bool,
 }
 
 impl ReaderState {
     #[inline]
     pub(in crate::queue) fn of(job: &Job) -> Option<Self> {
         job.extra.as_ref()?;
-        let (usage, retained_for) = (InputUse::of(job), job.retained_for());
-        (usage != InputUse::Done || retained_for.is_some()).then_some(Self { usage, retained_for })
+        let (usage, array) = (InputUse::of(job), job.spare_of());
+        let (retained_for, is_spare) = (array.or(job.retained_for()), array.is_some());
+        let has_state = usage != InputUse::Done || retained_for.is_some() || job.is_array();
+        has_state.then_some(Self { usage, retained_for, is_spare })
     }
 }
 
@@ -143,7 +148,10 @@ impl Machine {
             self.set_retained_for(id, Some(reader));
             return true;
         }
-        unfinished.is_some() && Results::can_retain_alone(job, &self.limits) && self.evict_input()
+        let may_evict_input = unfinished.is_some() && Results::can_retain_alone(job, &self.limits);
+        let may_evict_spare =
+            may_evict_input || self.indexes.results().can_retain_without_spares(job, &self.limits);
+        may_evict_spare && self.evict_oldest_spare() || may_evict_input && self.evict_input()
     }
 
     /// Returns whether failed jobs keep their inputs.
@@ -200,17 +208,20 @@ impl Machine {
     /// Returns whether [`Machine::release_retained`] has work to do.
     pub(in crate::queue) fn has_inputs_to_release(&self) -> bool {
         self.finished_reader().is_some()
+            || self.excess_spare().is_some()
             || self.indexes.results().exceeds_budget(&self.limits)
                 && self.evictable_input().is_some()
     }
 
-    /// Returns jobs whose readers have finished to the retention indexes, and then evicts inputs
-    /// that exceed a lowered budget. Handles at most `most` jobs.
+    /// Returns jobs whose readers have finished to the retention indexes, and then evicts excess
+    /// spares, and inputs that exceed a lowered budget. Handles at most `most` jobs.
     pub(super) fn release_retained(&mut self, most: usize) {
         for _ in 0..most {
             if let Some(reader) = self.finished_reader() {
                 let id = self.indexes.results().first_retained_for(reader);
                 self.set_retained_for(id.expect("a listed reader has a retained job"), None);
+            } else if let Some(id) = self.excess_spare() {
+                self.evict_spare(id);
             } else if !(self.indexes.results().exceeds_budget(&self.limits) && self.evict_input()) {
                 return;
             }
@@ -233,6 +244,7 @@ impl Machine {
             let has_retained = self.indexes.results().first_retained_for(reader).is_some();
             let usage = || self.jobs.get(&reader).map_or(InputUse::Done, |job| InputUse::of(job));
             self.relations.set_reader(reader, has_retained.then(usage));
+            self.relations.set_has_orphans(reader, self.has_orphaned_spares(reader));
         }
     }
 }

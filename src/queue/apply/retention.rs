@@ -98,9 +98,9 @@ impl Machine {
         true
     }
 
-    /// Purges a job that is beyond a limit, unless it is retained as an input.
+    /// Purges a job that is beyond a limit, unless it is retained as an input or as a spare.
     fn expire_job(&mut self, id: JobId, is_dead: bool) {
-        if !self.retain_for_reader(id) {
+        if !self.retain_for_reader(id) && !self.retain_as_spare(id) {
             self.forget(id);
             self.dead_dropped += u64::from(is_dead);
         }
@@ -326,7 +326,12 @@ impl Machine {
     /// # Panics
     /// Panics if the job does not exist or was already purged.
     pub(in crate::queue) fn forget(&mut self, id: JobId) {
-        let expires_ms = Millis(self.now.0.saturating_add(self.limits.id_kept_ms));
+        self.forget_since(id, self.now);
+    }
+
+    /// Like [`Machine::forget`], but the time for which the id is remembered starts at `since`.
+    pub(super) fn forget_since(&mut self, id: JobId, since: Millis) {
+        let expires_ms = Millis(since.0.saturating_add(self.limits.id_kept_ms));
         let job = self.jobs.remove(&id).expect("the job being purged exists");
         self.note_forgotten(&job);
         self.indexes.leave(&job);

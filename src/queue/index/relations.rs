@@ -41,6 +41,7 @@ impl InputUse {
 ///   all other jobs.
 /// - `failed_readers` and `finished_readers` have the ids for which jobs are retained, if their use
 ///   is [`InputUse::Failed`] and [`InputUse::Done`] respectively.
+/// - `arrays_with_orphans` has the ids that have spares, but are not those of completed arrays.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Relations {
     members: Ordered<(JobId, u64), JobId>,
@@ -51,6 +52,7 @@ pub(in crate::queue) struct Relations {
     done_dependents: Ordered<(JobId, u64), JobId>,
     failed_readers: Ordered<JobId, ()>,
     finished_readers: Ordered<JobId, ()>,
+    arrays_with_orphans: Ordered<JobId, ()>,
 }
 
 impl Relations {
@@ -162,6 +164,14 @@ impl Relations {
     pub(in crate::queue) fn set_reader(&mut self, reader: JobId, usage: Option<InputUse>) {
         set(&mut self.failed_readers, reader, (usage == Some(InputUse::Failed)).then_some(()));
         set(&mut self.finished_readers, reader, (usage == Some(InputUse::Done)).then_some(()));
+    }
+
+    pub(in crate::queue) fn set_has_orphans(&mut self, array: JobId, has_orphans: bool) {
+        set(&mut self.arrays_with_orphans, array, has_orphans.then_some(()));
+    }
+
+    pub(in crate::queue) fn first_array_with_orphans(&self) -> Option<JobId> {
+        self.arrays_with_orphans.get_min().map(|(id, ())| *id)
     }
 
     pub(in crate::queue) fn first_failed_reader(&self) -> Option<JobId> {

@@ -16,6 +16,8 @@ use crate::types::{JobId, QueueName};
 /// - `retained` has the retained jobs, by reader and in finish order. `retained_counts` counts them
 ///   by queue.
 /// - `retained_size` is their total size.
+/// - `spares` and `array_spares` have the retained elements that no job reads, in finish order and
+///   by array. They are not in `retained`. `spare_size` is their part of `retained_size`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Results {
     outputs: Ordered<JobId, ()>,
@@ -23,6 +25,9 @@ pub(in crate::queue) struct Results {
     retained: Ordered<(JobId, u64), JobId>,
     retained_counts: OrdMap<QueueName, QueueCounts>,
     retained_size: RetainedSize,
+    spares: Ordered<u64, JobId>,
+    array_spares: Ordered<(JobId, u64), JobId>,
+    spare_size: RetainedSize,
 }
 
 /// The space that retained jobs use. Payloads on disk are excluded, because admission counted them.
@@ -40,6 +45,20 @@ impl RetainedSize {
         }
     }
 
+    fn plus(self, other: Self) -> Self {
+        Self {
+            memory_bytes: self.memory_bytes + other.memory_bytes,
+            disk_output_bytes: self.disk_output_bytes + other.disk_output_bytes,
+        }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        Self {
+            memory_bytes: self.memory_bytes - other.memory_bytes,
+            disk_output_bytes: self.disk_output_bytes - other.disk_output_bytes,
+        }
+    }
+
     fn fits(self, limits: &Limits) -> bool {
         self.memory_bytes <= limits.ended_memory_bytes_max()
             && self.disk_output_bytes <= limits.resident_bytes_max
@@ -53,11 +72,16 @@ impl Results {
             self.retry_output_bytes += if job.ending.is_none() { output.weight() } else { 0 };
         }
         if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
-            self.retained.insert((reader, ending.order), job.id);
-            self.retained_counts.entry(job.queue.clone()).or_default().add(job);
             let size = RetainedSize::of(job);
-            self.retained_size.memory_bytes += size.memory_bytes;
-            self.retained_size.disk_output_bytes += size.disk_output_bytes;
+            if let Some(array) = job.spare_of() {
+                self.spares.insert(ending.order, job.id);
+                self.array_spares.insert((array, ending.order), job.id);
+                self.spare_size = self.spare_size.plus(size);
+            } else {
+                self.retained.insert((reader, ending.order), job.id);
+            }
+            self.retained_size = self.retained_size.plus(size);
+            self.retained_counts.entry(job.queue.clone()).or_default().add(job);
         }
     }
 
@@ -67,10 +91,15 @@ impl Results {
             self.retry_output_bytes -= if job.ending.is_none() { output.weight() } else { 0 };
         }
         if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
-            self.retained.remove(&(reader, ending.order));
             let size = RetainedSize::of(job);
-            self.retained_size.memory_bytes -= size.memory_bytes;
-            self.retained_size.disk_output_bytes -= size.disk_output_bytes;
+            if let Some(array) = job.spare_of() {
+                self.spares.remove(&ending.order);
+                self.array_spares.remove(&(array, ending.order));
+                self.spare_size = self.spare_size.minus(size);
+            } else {
+                self.retained.remove(&(reader, ending.order));
+            }
+            self.retained_size = self.retained_size.minus(size);
             let counts = self.retained_counts.entry(job.queue.clone()).or_default();
             counts.take(job);
             if counts.total() == 0 {
@@ -91,12 +120,12 @@ impl Results {
     /// Returns whether the budget of retained jobs has room for `job`. Reports are never rejected,
     /// so without a budget the results of one large batch could fill every node's memory or disk.
     pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
-        let (used, size) = (self.retained_size, RetainedSize::of(job));
-        let total = RetainedSize {
-            memory_bytes: used.memory_bytes + size.memory_bytes,
-            disk_output_bytes: used.disk_output_bytes + size.disk_output_bytes,
-        };
-        job.retained_for().is_some() || total.fits(limits)
+        job.retained_for().is_some() || self.retained_size.plus(RetainedSize::of(job)).fits(limits)
+    }
+
+    /// Returns whether the budget would have room for `job` if there were no spares.
+    pub(in crate::queue) fn can_retain_without_spares(&self, job: &Job, limits: &Limits) -> bool {
+        self.retained_size.minus(self.spare_size).plus(RetainedSize::of(job)).fits(limits)
     }
 
     /// Returns whether the budget would have room for `job` if no other job were retained.
@@ -109,20 +138,38 @@ impl Results {
         !self.retained_size.fits(limits)
     }
 
-    /// Iterates over (reader, retained job).
+    /// Iterates over (reader, retained job). A spare is its own reader.
     pub(in crate::queue) fn retained(&self) -> impl Iterator<Item = (JobId, JobId)> {
-        self.retained.iter().map(|((reader, _), id)| (*reader, *id))
+        let inputs = self.retained.iter().map(|((reader, _), id)| (*reader, *id));
+        inputs.chain(self.spares().map(|id| (id, id)))
     }
 
     pub(in crate::queue) fn retained_len(&self) -> usize {
-        self.retained.len()
+        self.retained.len() + self.spares.len()
     }
 
     /// Returns the oldest job that is retained for a reader.
     pub(in crate::queue) fn first_retained_for(&self, reader: JobId) -> Option<JobId> {
-        // Positions in finish order start at 1.
-        let ((other, _), id) = self.retained.above(&(reader, 0)).next()?;
-        (*other == reader).then_some(*id)
+        first_of(&self.retained, reader)
+    }
+
+    /// Iterates over the spares, oldest first.
+    pub(in crate::queue) fn spares(&self) -> impl Iterator<Item = JobId> {
+        self.spares.values().copied()
+    }
+
+    pub(in crate::queue) fn first_spare_of(&self, array: JobId) -> Option<JobId> {
+        first_of(&self.array_spares, array)
+    }
+
+    /// Returns whether a spare finished before `job`.
+    pub(in crate::queue) fn has_older_spare(&self, job: &Job) -> bool {
+        let oldest = self.spares.get_min().map(|(order, _)| *order);
+        oldest.zip(job.ending.as_ref()).is_some_and(|(oldest, ending)| oldest < ending.order)
+    }
+
+    pub(in crate::queue) fn spare_memory_bytes(&self) -> u64 {
+        self.spare_size.memory_bytes
     }
 
     /// Returns a queue's counts without its retained jobs.
@@ -139,4 +186,11 @@ impl Results {
             ..counts
         }
     }
+}
+
+/// Returns the oldest job that is listed under `key`.
+fn first_of(jobs: &Ordered<(JobId, u64), JobId>, key: JobId) -> Option<JobId> {
+    // Positions in finish order start at 1.
+    let ((other, _), id) = jobs.above(&(key, 0)).next()?;
+    (*other == key).then_some(*id)
 }

@@ -72,7 +72,10 @@ impl Machine {
 
     pub(super) fn restore_retained(&mut self, reader: JobId, id: JobId) -> Result<(), ImageError> {
         let may_be_retained = |job: &Arc<Job>| {
-            job.retained_for().is_none() && job.ending.as_ref().is_some_and(|it| it.order > 0)
+            let may_be_spare = self.level >= Level::ARRAY_RESULTS && job.batch().is_some();
+            job.retained_for().is_none()
+                && job.ending.as_ref().is_some_and(|it| it.order > 0)
+                && (reader != id || may_be_spare)
         };
         if self.level < Level::RESULTS || !self.jobs.get(&id).is_some_and(may_be_retained) {
             return Err(contradiction(&format!("job {id} cannot be retained for job {reader}")));

@@ -150,7 +150,10 @@ impl<W> Replica<W> {
         self.capacity.memory.forgotten_at.is_some_and(|index| self.machine.applied_index() < index)
     }
 
+    /// Proposes to purge these jobs. While there are spare elements, it purges those instead.
     fn forget_ended(&mut self, ids: Vec<JobId>, scarce: &str) {
+        let spares = self.machine.oldest_spares(FORGOTTEN_MAX);
+        let ids = if spares.is_empty() { ids } else { spares };
         if !ids.is_empty() {
             log::info!("low on {scarce}: purging {} completed or cancelled jobs", ids.len());
             let command = match self.machine.level() >= Level::ORDERING {

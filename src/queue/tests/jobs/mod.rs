@@ -14,5 +14,6 @@ mod ordering;
 mod replace_started;
 mod results;
 mod retention;
+mod spares;
 mod stale_inputs;
 mod unique;
