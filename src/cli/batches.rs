@@ -10,10 +10,13 @@ use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
+use crate::format::display::finished_callback_note;
 use crate::format::job_references::Named;
 use crate::format::json::MembersShape;
 use crate::format::number::Number;
 use crate::jobs::dependencies::Members;
+use crate::jobs::job::Status;
+use crate::tasks::block_on;
 use crate::types::{JobId, QueueName};
 
 const EXAMPLES: &str = "\
@@ -126,12 +129,15 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
         BatchVerb::Open(args) => open(&args.submit, session, out),
         BatchVerb::Close(args) => {
             let id = job_ids::one(&args.id, Purpose::Change, session)?;
-            let closed = session.client().close_batch(id);
-            let members = session.told(closed, Effect::Writes)?;
+            let closed = block_on(session.async_client().close_batch_with_status(id));
+            let (members, status) = session.told(closed, Effect::Writes)?;
             if !session.json() {
-                narrate(&format!("raftq: batch {id} is closed"));
+                let note = status.and_then(finished_callback_note).unwrap_or_default();
+                narrate(&format!("raftq: batch {id} is closed{note}"));
             }
-            print(id, None, &members, session, out)
+            // The line of text has never had the status, and scripts may compare it.
+            let status = status.filter(|_| session.json()).map(Status::as_str);
+            print(id, status, &members, session, out)
         }
         BatchVerb::Cancel(args) => cancel(args, session, out),
         BatchVerb::Show(args) => {

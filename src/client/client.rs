@@ -472,11 +472,21 @@ impl Client {
     /// - `NOT_FOUND`: the job does not exist.
     /// - `FAILED_PRECONDITION`: the job is not a batch callback.
     pub async fn close_batch(&self, callback: JobId) -> Result<Members, Error> {
-        let Reply::BatchClosed(members) = self.ask(Request::CloseBatch { id: callback }).await?
-        else {
-            return Err(unexpected_reply());
-        };
-        Ok(members)
+        self.close_batch_with_status(callback).await.map(|(members, _)| members)
+    }
+
+    /// Like [`Client::close_batch`], and returns the callback's status, unless the leader runs
+    /// 0.5.0 or earlier.
+    pub(crate) async fn close_batch_with_status(
+        &self,
+        callback: JobId,
+    ) -> Result<(Members, Option<Status>), Error> {
+        let reply = self.ask(Request::CloseBatch { id: callback }).await?;
+        if let Reply::BatchClosedWithStatus(members, status) = reply {
+            return Ok((members, Some(status)));
+        }
+        let Reply::BatchClosed(members) = reply else { return Err(unexpected_reply()) };
+        Ok((members, None))
     }
 
     /// Reports progress for a running attempt. Worker handlers use

@@ -30,11 +30,12 @@ impl Reply {
         Self::decode(frame).map(Self::into_released)
     }
 
-    /// Converts an explanation. A job's record stays, because its caller has asked for it.
+    /// Drops the added details. A job's record stays, because its caller has asked for it.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other responses have one form")]
     pub(crate) fn into_released(self) -> Self {
         match self {
             Self::ExplainedInDetail(why) => Self::Explained(Box::new((*why).into())),
+            Self::BatchClosedWithStatus(members, _) => Self::BatchClosed(members),
             other => other,
         }
     }

@@ -1,5 +1,6 @@
 //! Formats times, command arguments and free text for display.
 
+use crate::jobs::job::Status;
 use crate::jobs::terminal::is_control;
 use crate::types::Millis;
 
@@ -72,6 +73,18 @@ pub(crate) fn grouped(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// Returns the end of the message for a closed batch whose callback has already finished.
+pub(crate) fn finished_callback_note(status: Status) -> Option<&'static str> {
+    match status {
+        Status::Pending | Status::Running => None,
+        Status::Completed => Some(", but its callback has already completed"),
+        Status::Failed => Some(", but its callback has already failed, and runs only if retried"),
+        Status::Cancelled => {
+            Some(", but its callback was already cancelled, and runs only if retried")
+        }
+    }
 }
 
 #[cfg(test)]

@@ -522,7 +522,7 @@ impl<W> Replica<W> {
         );
         self.applied.term = entry.term;
         self.compaction.applied(entry.weight());
-        let mut changed = 0;
+        let (mut changed, mut closed_batch) = (0, None);
         let outcome = match entry.kind {
             EntryKind::Noop | EntryKind::Configuration => {
                 if let Some(configuration) = level::pass(&mut self.machine, entry) {
@@ -566,6 +566,9 @@ impl<W> Replica<W> {
                 for event in applied.events {
                     self.note(event);
                 }
+                if let Command::CloseBatch(callback) = stamped.command {
+                    closed_batch = Some(callback);
+                }
                 Some(applied.outcome)
             }
         };
@@ -576,7 +579,7 @@ impl<W> Replica<W> {
         }
         while let Some(waiting) = self.waiters.take(entry.index) {
             if waiting.term == entry.term {
-                self.answer_entry(waiting.waits, outcome.as_ref());
+                self.answer_entry(waiting.waits, outcome.as_ref(), closed_batch);
                 continue;
             }
             // Another entry was committed at this index, so the proposal will never be committed.

@@ -46,7 +46,6 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         Outcome::JobsChanged(results) => Reply::Retried(results.iter().map(changed).collect()),
         Outcome::Purged(results) => Reply::Purged(results.iter().map(purged).collect()),
         Outcome::WorkerChanged(result) => worker_changed(*result),
-        Outcome::BatchClosed(result) => batch_closed(*result),
         Outcome::ProgressNoted(result) => match updated(result) {
             Ok(()) => Reply::ProgressNoted,
             Err(refusal) => Reply::Refused(refusal),
@@ -57,6 +56,7 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         Outcome::Bulk(result) => bulk_state(result).map_or_else(Reply::Refused, Reply::BulkState),
         Outcome::CommandDenied(id) => Reply::Refused(command_denied(*id)),
         Outcome::Submitted(_)
+        | Outcome::BatchClosed(_)
         | Outcome::SubmittedAtomic(_)
         | Outcome::Updated(_)
         | Outcome::Checkpoints(_)
@@ -146,9 +146,12 @@ pub(super) fn not_a_batch(id: JobId) -> Refusal {
     Refusal::failed_precondition(format!("job {id} is not a batch callback: {OPEN_BATCH_HINT}"))
 }
 
-pub(super) fn batch_closed(outcome: CloseOutcome) -> Reply {
+pub(super) fn batch_closed(outcome: CloseOutcome, status: Option<Status>) -> Reply {
     match outcome {
-        CloseOutcome::Closed(members) => Reply::BatchClosed(members),
+        CloseOutcome::Closed(members) => match status {
+            Some(status) => Reply::BatchClosedWithStatus(members, status),
+            None => Reply::BatchClosed(members),
+        },
         CloseOutcome::NotFound => Reply::Refused(Refusal::not_found("no such job (any more)")),
         CloseOutcome::NotABatch => Reply::Refused(Refusal::failed_precondition(format!(
             "the job is not a batch callback: {OPEN_BATCH_HINT}"

@@ -66,11 +66,17 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Responds to an entry's waiters. `outcome` is `None` for a configuration entry.
+    /// Responds to an entry's waiters. `outcome` is `None` for a configuration entry, and
+    /// `closed_batch` is the callback that the entry names, if it closes a batch.
     ///
     /// # Panics
     /// Panics if the outcome does not match the proposed command.
-    pub(super) fn answer_entry(&mut self, waits: Waits<W>, outcome: Option<&Outcome>) {
+    pub(super) fn answer_entry(
+        &mut self,
+        waits: Waits<W>,
+        outcome: Option<&Outcome>,
+        closed_batch: Option<JobId>,
+    ) {
         match (waits, outcome) {
             (Waits::Nobody, _) => {}
             (Waits::Submits(submits), Some(Outcome::Submitted(results))) => {
@@ -109,6 +115,10 @@ impl<W> Replica<W> {
                 self.answer(waiter, Reply::MembersChanged(done))
             }
             (Waits::Level { waiter, hold }, None) => self.answer(waiter, Reply::LevelHeld { hold }),
+            (Waits::Whole { waiter }, Some(Outcome::BatchClosed(result))) => {
+                let status = closed_batch.and_then(|callback| self.machine.status_of(callback));
+                self.answer(waiter, outcomes::batch_closed(*result, status));
+            }
             (Waits::Whole { waiter }, Some(whole)) => {
                 let reply = outcomes::reply(whole);
                 self.answer(waiter, reply.expect("only client commands have waiters"));

@@ -149,6 +149,8 @@ pub enum Reply {
         running: u32,
     },
     BatchClosed(Members),
+    /// Like `BatchClosed`, with the callback's status.
+    BatchClosedWithStatus(Members, Status),
     BulkState(BulkState),
     ProgressNoted,
     CronAdded(CronAdded),

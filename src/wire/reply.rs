@@ -8,6 +8,7 @@ use tokio_util::codec::Encoder;
 use crate::jobs::access::TokenView;
 use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::cron::CronView;
+use crate::jobs::dependencies::Members;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::job::record::{JobRecord, RunningLease};
 use crate::jobs::job::{Assignment, JobView, Status};
@@ -81,7 +82,7 @@ impl Reply {
             Self::Watched(_) => kind::WATCHED,
             Self::WorkerChanged { .. } => kind::WORKER_CHANGED,
             Self::BulkState(_) => kind::BULK_STATE,
-            Self::BatchClosed(_) => kind::BATCH_CLOSED,
+            Self::BatchClosed(_) | Self::BatchClosedWithStatus(..) => kind::BATCH_CLOSED,
             Self::ProgressNoted => kind::PROGRESS_NOTED,
             Self::CronAdded(_) => kind::CRON_ADDED,
             Self::CronChanged(_) => kind::CRON_CHANGED,
@@ -362,7 +363,7 @@ impl Reply {
                 .map(|TokensBody { required, tokens }| Self::Tokens { required, tokens }),
             kind::WATCHED => named::decode(name, body).map(Self::Watched),
             kind::BULK_STATE => named::decode(name, body).map(Self::BulkState),
-            kind::BATCH_CLOSED => named::decode(name, body).map(Self::BatchClosed),
+            kind::BATCH_CLOSED => named::decode(name, body).map(ClosedBody::into_reply),
             kind::WORKER_CHANGED => named::decode(name, body)
                 .map(|RunningBody { running }| Self::WorkerChanged { running }),
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
@@ -474,6 +475,9 @@ impl Reply {
             Self::Watched(watched) => named::encode(watched),
             Self::BulkState(state) => named::encode(state),
             Self::BatchClosed(members) => named::encode(members),
+            &Self::BatchClosedWithStatus(members, status) => {
+                named::encode(&ClosedBody::new(members, status))
+            }
             Self::WorkerChanged { running } => named::encode(&RunningBody { running: *running }),
             Self::Refused(refusal) => named::encode(refusal),
             Self::Explained(why) => reasons::write(&why.to_detailed()),
@@ -864,6 +868,35 @@ struct WorkersBody {
 struct LogBody {
     #[serde(deserialize_with = "list")]
     entries: Vec<LogLine>,
+}
+
+/// The keys of [`Members`], and the callback's status, which nodes up to 0.5.0 omit.
+#[derive(Serialize, Deserialize)]
+struct ClosedBody {
+    open: u64,
+    completed: u64,
+    failed: u64,
+    cancelled: u64,
+    closed: bool,
+    released: bool,
+    #[serde(default)]
+    status: Option<Status>,
+}
+
+impl ClosedBody {
+    fn new(members: Members, status: Status) -> Self {
+        let Members { open, completed, failed, cancelled, closed, released } = members;
+        Self { open, completed, failed, cancelled, closed, released, status: Some(status) }
+    }
+
+    fn into_reply(self) -> Reply {
+        let Self { open, completed, failed, cancelled, closed, released, status } = self;
+        let members = Members { open, completed, failed, cancelled, closed, released };
+        match status {
+            Some(status) => Reply::BatchClosedWithStatus(members, status),
+            None => Reply::BatchClosed(members),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

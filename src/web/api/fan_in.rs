@@ -8,6 +8,7 @@ use crate::format::json::{InputShape, MembersShape};
 use crate::format::number::Number;
 use crate::format::values;
 use crate::jobs::dependencies::inputs::ReadInputs;
+use crate::jobs::job::Status;
 use crate::net::auth::job_token::AttemptId;
 use crate::net::session::job::read_elements;
 use crate::types::{Fence, JobId, QueueName};
@@ -55,6 +56,10 @@ pub(super) struct CloseBody {}
 #[schemars(rename = "BatchClosed")]
 pub(super) struct ClosedShape {
     id: String,
+    /// The callback's status. A callback that has failed or was cancelled runs only if it is
+    /// retried. Omitted if the leader runs 0.5.0 or earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<&'static str>,
     #[serde(flatten)]
     members: MembersShape,
 }
@@ -63,8 +68,9 @@ pub(super) async fn close_batch(call: Call, body: CloseBody) -> Result<Json<Clos
     let id: JobId = call.name()?;
     call.query.end()?;
     let CloseBody {} = body;
-    let members = MembersShape::from(&call.client().close_batch(id).await?);
-    Ok(Json::new(&ClosedShape { id: id.to_string(), members }))
+    let (members, status) = call.client().close_batch_with_status(id).await?;
+    let (members, status) = (MembersShape::from(&members), status.map(Status::as_str));
+    Ok(Json::new(&ClosedShape { id: id.to_string(), status, members }))
 }
 
 /// Which jobs of a batch to cancel.

@@ -80,6 +80,31 @@ fn a_purged_batch_member_is_reported() {
 }
 
 #[test]
+fn closing_a_batch_reports_a_finished_callback() {
+    let cluster = Cluster::start("late close", 1, &[]);
+    let open = |flags: &[&str]| {
+        cluster.ok(&[&["batch", "open"], flags, &["--", "true"]].concat()).trim().to_string()
+    };
+    let (timely, rejected, expired) =
+        (open(&["--tag", "absent"]), open(&[]), open(&["--ttl", "1ms"]));
+    cluster.ok(&["cancel", &rejected]);
+    cluster.raftq(&["wait", &expired]);
+    for (id, status) in [(timely, "pending"), (rejected, "cancelled"), (expired, "failed")] {
+        let output = cluster.raftq(&["batch", "close", &id]);
+        let (line, note) = (String::from_utf8(output.stdout), String::from_utf8(output.stderr));
+        let (line, note) = (line.unwrap(), note.unwrap());
+        assert!(output.status.success() && !line.contains("last job"), "{line}{note}");
+        assert_eq!(
+            note.contains("already") && note.contains(status),
+            status != "pending",
+            "{note}"
+        );
+        let closed = cluster.ok(&["batch", "close", "--json", &id]);
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&closed).unwrap()["status"], status);
+    }
+}
+
+#[test]
 fn more_jobs_than_one_request_holds_are_cancelled_and_retried() {
     let cluster = Cluster::start("workflow large", 1, &[]);
     let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();

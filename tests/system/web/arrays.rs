@@ -61,7 +61,7 @@ const ROUTES: [(&str, &str, &str, &str); 17] = [
     ("listJobInputs", "GET jobs/@/inputs", "", "result 3"),
     ("waitForJobs", "POST jobs:wait", r#"{"ids": ["@"]}"#, "1 failed of 3 elements"),
     ("getWorkflow", "GET workflows/@", "", "exited with code 1"),
-    ("closeBatch", "POST batches/@:close", "{}", r#""failed":1"#),
+    ("closeBatch", "POST batches/@:close", "{}", r#""status":"failed""#),
     ("cancelBatch", "POST batches/@:cancel", "{}", r#""cancelled":0"#),
     ("retryJobs", "POST jobs:retry", r#"{"ids": ["@"], "tag": "absent"}"#, "pending"),
     ("updateJobs", "POST jobs:update", r#"{"ids": ["@"], "priority": 9}"#, "and skipped 2"),

@@ -2,6 +2,7 @@
 
 use maud::html;
 
+use crate::format::display::finished_callback_note;
 use crate::format::queue_rules;
 use crate::jobs::cron::CronChange;
 use crate::jobs::intake::Intake;
@@ -83,8 +84,9 @@ pub(super) async fn perform(
         "close" => {
             let id: JobId = required(form.get("id")?, "id")?;
             form.end()?;
-            call.client().close_batch(id).await?;
-            Ok(Outcome::Done("Batch closed.".into()))
+            let (_, status) = call.client().close_batch_with_status(id).await?;
+            let note = status.and_then(finished_callback_note).unwrap_or_default();
+            Ok(Outcome::Done(format!("Batch closed{note}.")))
         }
         "lead" => {
             let node = form.get("node")?.map(NodeId);
