@@ -44,7 +44,8 @@ enum WorkflowVerb {
     /// Retry all failed and cancelled jobs of a workflow.
     ///
     /// Completed jobs do not run again, and saved steps are kept. A job whose steps are based on
-    /// an input that runs again needs `raftq dead retry --restart`. Prints the number of jobs.
+    /// an input that runs again needs `raftq dead retry --restart`. Names the jobs on stderr, and
+    /// prints their number.
     Retry(Member),
     /// Cancel all pending and running jobs of a workflow.
     ///
@@ -72,24 +73,27 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
         }
         WorkflowVerb::Retry(member) => {
             let id = job_ids::one(&member.id, Purpose::Change, session)?;
-            let count = session.told(client.retry_workflow(id), Effect::Writes)?;
-            show_count(id, count, &report_stale_results(&[id], session), session, out)?;
+            let mut retried = Vec::new();
+            let retry = session.async_client().retry_workflow_naming(id, |id| retried.push(id));
+            let count = session.told(block_on(retry), Effect::Writes);
+            name_jobs("retried", &retried, session);
+            show_count(id, count?, &report_stale_results(&[id], session), session, out)?;
         }
         WorkflowVerb::Cancel(member) => {
             let id = job_ids::one(&member.id, Purpose::Change, session)?;
             let mut cancelled = Vec::new();
             let cancel = session.async_client().cancel_workflow_naming(id, |id| cancelled.push(id));
             let count = session.told(block_on(cancel), Effect::Writes);
-            name_cancelled(&cancelled, session);
+            name_jobs("cancelled", &cancelled, session);
             show_count(id, count?, &[], session, out)?;
         }
     }
     out.flush().map(|()| Exit::Ok)
 }
 
-/// Names cancelled jobs on stderr, because a workflow can reach further than its user expects. An
+/// Names changed jobs on stderr, because a workflow can reach further than its user expects. An
 /// array stands for its elements.
-fn name_cancelled(ids: &[JobId], session: &Session) {
+fn name_jobs(verb: &str, ids: &[JobId], session: &Session) {
     let (mut rest, mut elements, mut is_readable) = (ids.iter().copied(), BTreeSet::new(), true);
     loop {
         let part = rest.by_ref().filter(|id| !elements.contains(id));
@@ -112,7 +116,7 @@ fn name_cancelled(ids: &[JobId], session: &Session) {
                 },
                 Some(Err(_)) | None => format!("job {id}"),
             };
-            narrate(&format!("raftq: cancelled {what}"));
+            narrate(&format!("raftq: {verb} {what}"));
         }
     }
 }

@@ -37,8 +37,18 @@ impl Client {
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
     /// because of its unique key or a purged prerequisite. The other jobs are still retried.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
+        self.retry_workflow_naming(id, |_| {}).await
+    }
+
+    /// Like [`Client::retry_workflow`], and passes each retried job to `retried`.
+    pub(crate) async fn retry_workflow_naming(
+        &self,
+        id: JobId,
+        mut retried: impl FnMut(JobId),
+    ) -> Result<u64, Error> {
         let ids = self.whole_workflow(id).await?.retryable;
         let results = self.retry(&ids).await?;
+        ids.iter().zip(&results).filter(|(_, it)| it.is_ok()).for_each(|(id, _)| retried(*id));
         let count = results.iter().flatten().count();
         let Workflow { retryable, first_failure, .. } = self.workflow(id).await?;
         // Another client may have retried or purged a job, which is not an error.

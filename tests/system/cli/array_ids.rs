@@ -228,7 +228,7 @@ fn rejected_retry_changes_nothing() {
 }
 
 #[test]
-fn workflow_cancel_names_its_jobs() {
+fn workflow_cancel_and_retry_name_their_jobs() {
     let cluster = Cluster::start("workflow names", 1, &[]);
     let shared = submit(&cluster, &[], "true");
     cluster.ok(&["wait", &shared]);
@@ -239,6 +239,17 @@ fn workflow_cancel_names_its_jobs() {
     assert_eq!(output.stdout, b"2\n");
     let named = format!(
         "raftq: cancelled job {own} in queue mine\nraftq: cancelled job {other} in queue theirs\n"
+    );
+    assert_eq!(String::from_utf8(output.stderr).unwrap(), named);
+
+    let array =
+        submit(&cluster, &["--after", &shared, "--array", "1-3", "--tag", "absent"], "true");
+    cluster.ok(&["cancel", &array]);
+    let output = cluster.raftq(&["workflow", "retry", &array]);
+    assert_eq!(output.stdout, b"6\n");
+    let named = format!(
+        "{}raftq: retried array {array} in queue default, with its unfinished elements\n",
+        named.replace("cancelled", "retried")
     );
     assert_eq!(String::from_utf8(output.stderr).unwrap(), named);
 }
