@@ -131,7 +131,8 @@ impl<'a> Streaming<'a> {
             let jobs = self.session.wait(&[self.id], wait.min(limit), limit);
             match jobs.and_then(|mut jobs| jobs.pop().ok_or_else(omitted)?) {
                 Err(failure) if failure.exit == Exit::Unreachable => {
-                    if !self.deadline.has_passed() && !std::mem::replace(&mut was_reported, true) {
+                    // A request that the deadline has cut short proves no outage.
+                    if limit == wait + REQUEST_TIME && !std::mem::replace(&mut was_reported, true) {
                         narrate(&format!("raftq: {}; still waiting", failure.message));
                     }
                     std::thread::sleep(self.deadline.left_at_most(PAUSE_MAX));
