@@ -195,7 +195,8 @@ fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
     let purged = machine.purged_inputs(job);
     if purged > 0 && !partial {
         return Err(Refusal::failed_precondition(format!(
-            "{purged} of the inputs of job {id} were purged; use `partial` to read the others"
+            "{purged} of the inputs of job {id} were purged; use `--partial`, or `partial` in a \
+             request, to read the others"
         )));
     }
     let limit = limit.filter(|limit| *limit > 0).map_or(INPUTS_MAX, |limit| limit.min(INPUTS_MAX));
