@@ -34,10 +34,17 @@ impl Client {
     /// Any [`Error`].
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
         let request = Request::TransferLeadership { to };
-        let Reply::Transferred { to } = self.ask(request).await? else {
-            return Err(unexpected_reply());
-        };
-        Ok(to)
+        match (self.ask(request).await, to) {
+            (Ok(Reply::Transferred { to }), _) => Ok(to),
+            (Ok(_), _) => Err(unexpected_reply()),
+            // If a response was lost, the new leader rejects the resent request.
+            (Err(Error::Unknown(story)), Some(to)) if story.waited < self.request_timeout => {
+                let status = self.cluster_status().await;
+                let has_moved = status.is_ok_and(|it| it.from_leader && it.leader == Some(to));
+                if has_moved { Ok(to) } else { Err(Error::Unknown(story)) }
+            }
+            (Err(error), _) => Err(error),
+        }
     }
 
     /// Adds, replaces or removes a node, and waits for the change to commit. This call is

@@ -140,7 +140,7 @@ fn silent_name_server_holds_no_request_beyond_its_time() {
     let (silence, answers) = std::sync::mpsc::channel::<()>();
     let answers = Mutex::new(answers);
     let builder = Client::builder().connect_timeout(Duration::from_millis(50));
-    let builder = builder.request_timeout(Duration::from_millis(400)).seeds(["n1.example:7101"]);
+    let builder = builder.request_timeout(SHORT).seeds(["n1.example:7101"]);
     let client = builder.look_up(move |_| {
         let _silence = answers.lock().unwrap().recv().is_err();
         Ok(Vec::new())
@@ -705,6 +705,26 @@ fn status(from_leader: bool, term: u64) -> ClusterStatus {
         commit_index: Index(1),
         nodes: Vec::new(),
         ..ClusterStatus::default()
+    }
+}
+
+#[test]
+fn resent_transfer_succeeds_only_if_its_target_has_become_the_leader() {
+    for (is_lost, leader, expected) in [(true, 2, true), (true, 1, false), (false, 2, false)] {
+        let node = Node::bind();
+        let addr = node.addr.clone();
+        let mut lost = is_lost.then(|| Refusal { unknown: true, ..Refusal::unavailable("lost") });
+        node.serve(move |line, corr, request| {
+            let reply = if matches!(request, Request::TransferLeadership { .. }) {
+                Reply::Refused(lost.take().unwrap_or_else(|| Refusal::failed_precondition("no")))
+            } else {
+                let leader = Some(NodeId(leader));
+                Reply::ClusterStatus(Box::new(ClusterStatus { leader, ..status(true, 2) }))
+            };
+            line.reply(corr, reply);
+        });
+        let result = run(hasty(&[&addr], LONG).transfer(Some(NodeId(2))));
+        assert_eq!(result.is_ok(), expected, "{result:?}");
     }
 }
 
