@@ -31,7 +31,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between reads at the end of the full output, which has no long poll.
 const FULL_POLL_PAUSE: Duration = Duration::from_millis(250);
 
-/// Maximum number of bytes read from a running job when `follow` is not set. This is about the size
+/// Maximum number of bytes read from a running job when `follow` is not set. This is the size
 /// of a node's buffer. Without this limit, the read would never finish if the command printed fast
 /// enough.
 const UNFOLLOWED_BYTES_MAX: u64 = 256 << 10;
@@ -338,8 +338,12 @@ impl OutputReader {
     fn live(&mut self, output: Output) {
         self.begin(&output);
         self.emitted.lost = false;
-        let Output { from, bytes, over, status, .. } = output;
+        let Output { from, mut bytes, over, status, .. } = output;
         let has_news = !bytes.is_empty();
+        if !self.follows {
+            let left = UNFOLLOWED_BYTES_MAX.saturating_sub(self.received_bytes);
+            bytes.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+        }
         self.print(from, bytes);
         self.over |= over;
         if !has_news || self.over || self.received_bytes >= UNFOLLOWED_BYTES_MAX {
@@ -376,6 +380,34 @@ impl OutputReader {
         if !self.follows {
             self.events.push_back(Heard::Over(status));
             self.is_done = true;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_follower_reads_more_than_the_limit() {
+        let client = Client::builder().seeds(["127.0.0.1:1"]).build().unwrap();
+        for (follows, expected) in [(false, UNFOLLOWED_BYTES_MAX), (true, 300_000)] {
+            let mut reader = OutputReader { follows, ..client.output(JobId([1; 16])) };
+            for from in [0, 100_000, 200_000] {
+                reader.take(Output {
+                    status: Status::Running,
+                    attempt: 1,
+                    fence: Some(Fence(1)),
+                    worker: None,
+                    source: Source::Live,
+                    addr: None,
+                    from,
+                    bytes: vec![0; 100_000].into(),
+                    over: false,
+                    cut: false,
+                });
+            }
+            assert_eq!((reader.received_bytes, reader.is_done), (expected, !follows));
         }
     }
 }

@@ -207,13 +207,13 @@ fn output_flood_is_followed_whole_in_bounded_memory() {
     let before = (resident_kib(node), resident_kib(guard));
     gate.open();
     // The test does not read from `following` here, which must not block the job.
-    let to_end = || Some(cluster.raftq(&["logs", &id])).filter(|it| it.stdout.ends_with(b"end\n"));
-    until("the end of the flood", to_end);
-    // That read may have started before the flood, and so have more than the buffer holds.
-    let last = until("the end of the output", to_end);
+    let last = until("the end of the flood", || {
+        let output = cluster.raftq(&["logs", &id]);
+        assert!(output.stdout.len() <= 256 << 10, "{} bytes", output.stdout.len());
+        output.stdout.ends_with(b"end\n").then_some(output)
+    });
     let missing = String::from_utf8_lossy(&last.stderr).into_owned();
     assert!(missing.contains("bytes dropped"), "{missing}");
-    assert!(last.stdout.len() <= 256 << 10);
     let after = (resident_kib(node), resident_kib(guard));
     assert!(after.0 < before.0 + 24_000 && after.1 < before.1 + 24_000, "{before:?} {after:?}");
     over.open();
