@@ -33,7 +33,7 @@ use crate::wire::message::{ClusterStatus, Filter, QueueView, WorkerView};
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Maximum time that the first screen waits for earlier events, if stdout is not a terminal.
-const CATCH_UP_TIME: Duration = Duration::from_millis(500);
+const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 
 /// Pause before a failed watch is retried.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
@@ -89,6 +89,8 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
     let screen = is_terminal.then(Screen::enter).transpose()?;
     let mut left = args.count.unwrap_or(u64::MAX);
     if !is_terminal {
+        // An outage must not add the wait to its own timeout.
+        session.status()?;
         let _closed_or_late = caught_up.recv_timeout(CATCH_UP_TIME);
     }
     while left > 0 {
@@ -119,6 +121,8 @@ struct Activity {
     /// Counts of submitted and finished jobs, per queue, for each second of log time.
     seconds: BTreeMap<u64, BTreeMap<QueueName, Throughput>>,
     failures: VecDeque<Event>,
+    /// Whether the watch has read the changes from before the start.
+    has_caught_up: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -181,14 +185,19 @@ fn follow(
     seen: &Mutex<Activity>,
     catching_up: SyncSender<()>,
 ) {
-    let end = present.next().ok().and(present.position());
     let mut catching_up = Some(catching_up);
+    while let Err(error) = present.next() {
+        catching_up.take_if(|_| !error.is_retryable());
+        std::thread::sleep(WATCH_PAUSE);
+    }
+    let end = present.position();
     loop {
         match watcher.next() {
             Ok(events) => {
                 let mut seen = lock(seen);
                 events.into_iter().for_each(|event| seen.take(event));
-                catching_up.take_if(|_| end.is_some() && watcher.position() >= end);
+                seen.has_caught_up |= watcher.position() >= end;
+                catching_up.take_if(|_| seen.has_caught_up);
             }
             Err(error) => {
                 if error.refusal().is_some() {
@@ -215,7 +224,10 @@ fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<S
         ..Filter::default()
     })?;
     let now = clock::wall();
-    let failures = lock(seen).failures.clone();
+    let (failures, has_caught_up) = {
+        let seen = lock(seen);
+        (seen.failures.clone(), seen.has_caught_up)
+    };
     let failures: Vec<String> = failures
         .iter()
         .rev()
@@ -244,7 +256,12 @@ fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<S
         ),
     });
     lines.push(String::new());
-    lines.push(if failures.is_empty() { "no failures" } else { "last failures" }.into());
+    let heading = match (failures.is_empty(), has_caught_up) {
+        (false, _) => "last failures",
+        (true, true) => "no failures",
+        (true, false) => "still looking for failures",
+    };
+    lines.push(heading.into());
     lines.extend(failures);
     if !running.is_empty() {
         // Reserve three rows: a blank line, the header and the count of omitted jobs.
