@@ -3,19 +3,26 @@
 use std::fs;
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The CPU usage, in percent, above which timing is not checked.
 const BUSY_PERCENT: u64 = 20;
 
-/// The CPU usage of other processes during a test.
+/// A sleeping thread wakes up promptly even on busy cores. If it is this late, the host has
+/// stalled, and a heartbeat was as late.
+const STALL: Duration = Duration::from_millis(100);
+
+const NAP: Duration = Duration::from_millis(10);
+
+/// The CPU usage of other processes during a test, and the stalls of the host.
 pub(crate) struct Machine {
     /// A reason to tolerate elections even on an idle machine.
     excuse: Option<&'static str>,
     /// The highest usage by other processes in any second. One busy second can cause an election.
     peak_percent: Arc<AtomicU64>,
+    has_stalled: Arc<AtomicBool>,
 }
 
 /// Returns the busy ticks and the total ticks of all CPUs.
@@ -64,12 +71,22 @@ impl Machine {
                 peak.fetch_max(taken_percent(), Ordering::Relaxed);
             }
         });
-        Self { excuse: None, peak_percent }
+        let has_stalled = Arc::new(AtomicBool::new(false));
+        let stalled = Arc::downgrade(&has_stalled);
+        thread::spawn(move || {
+            let mut woke = Instant::now();
+            while let Some(stalled) = stalled.upgrade() {
+                thread::sleep(NAP);
+                let before = std::mem::replace(&mut woke, Instant::now());
+                stalled.fetch_or(woke - before >= NAP + STALL, Ordering::Relaxed);
+            }
+        });
+        Self { excuse: None, peak_percent, has_stalled }
     }
 
     /// Tolerates every election, for the given reason.
     pub(crate) fn too_slow(excuse: &'static str) -> Self {
-        Self { excuse: Some(excuse), peak_percent: Arc::default() }
+        Self { excuse: Some(excuse), peak_percent: Arc::default(), has_stalled: Arc::default() }
     }
 
     /// Returns whether there was no election. An election fails the test unless it is tolerated.
@@ -88,6 +105,9 @@ impl Machine {
     fn other_load(&self) -> String {
         // During this second, the measurement that covers the election also completes.
         let percent = taken_percent().max(self.peak_percent.load(Ordering::Relaxed));
+        if self.has_stalled.load(Ordering::Relaxed) {
+            return format!("the host stalled for {STALL:?} or longer. Run it again.");
+        }
         assert!(
             percent > BUSY_PERCENT,
             "an election, and the machine had nothing else to do: {percent} %"

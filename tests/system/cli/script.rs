@@ -108,7 +108,14 @@ impl Place {
         };
         let names = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.file_name());
         let names = names.filter_map(|name| name.into_string().ok());
-        names.filter(|name| name.parse::<u32>().is_ok()).filter(is_node).collect()
+        // Until a node's child has executed its own program, it has the node's command line.
+        let is_child_of_node = |pid: &String| {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
+            parent.is_none_or(|parent| is_node(&parent.trim().to_string()))
+        };
+        let pids = names.filter(|name| name.parse::<u32>().is_ok());
+        pids.filter(|pid| is_node(pid) && !is_child_of_node(pid)).collect()
     }
 
     fn states(&self) -> Vec<String> {

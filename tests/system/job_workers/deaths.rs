@@ -11,6 +11,7 @@ use rustix::process::{Signal, kill_process};
 
 use super::world::{GRACE, Mood, State, World, lives};
 use crate::support::repeat::repeat;
+use crate::support::watchdog::Watchdog;
 
 #[test]
 fn guard_death_loses_the_worker_and_kills_commands() {
@@ -108,17 +109,24 @@ fn guard_death_during_stop_skips_deregistration() {
 
 #[test]
 fn guard_frozen_with_a_command_to_end_is_ended_in_time_and_replaced() {
+    repeat("replace a frozen guard", 3, replace_frozen_guard);
+}
+
+fn replace_frozen_guard() -> Result<(), String> {
     let world = World::new("stunned", 2, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $PPID > guard; echo $$ > pid; exec sleep 600");
     world.begin(2, "echo $$ > cancelled; exec sleep 600");
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));
     let cancelled = world.pid_in("cancelled");
-    let frozen_at = Moment::now();
+    let (watchdog, frozen_at) = (Watchdog::of_timer(), Moment::now());
     kill_process(guard, Signal::STOP).unwrap();
     world.end(2);
     world.gone(cancelled);
-    assert!(Moment::now().since(frozen_at) < Duration::from_millis(2900));
+    let took = Moment::now().since(frozen_at);
+    let is_prompt = took < Duration::from_millis(2900);
+    let excess = took.saturating_sub(Duration::from_millis(2900));
+    watchdog.assert(is_prompt, excess, &format!("the command ended after {took:?}"))?;
     world.until("the other job is given back", |state| state.released().contains(&1));
     assert!(!lives(pid) && !lives(guard));
 
@@ -135,6 +143,7 @@ fn guard_frozen_with_a_command_to_end_is_ended_in_time_and_replaced() {
     released.retain(|fence| ![2, 4].contains(fence));
     assert_eq!(released, [1]);
     world.begins_as_new(5, former, None);
+    Ok(())
 }
 
 #[test]

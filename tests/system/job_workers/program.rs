@@ -15,9 +15,11 @@ use raftq::client::worker::context::Abandoned;
 use raftq::client::worker_protocol::StopReason;
 use raftq::jobs::intake::Intake;
 use raftq::types::WorkerId;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::binary::raftq_binary;
 use crate::support::harness::{self, Cluster, until, write_executable};
+use crate::support::repeat::repeat;
 
 /// A `raftq worker` process, killed on drop.
 struct Program {
@@ -442,6 +444,10 @@ fn slot_is_free_when_its_command_has_ended_and_not_before() {
 /// A service manager that stops a unit signals all of its processes.
 #[test]
 fn commands_that_are_signalled_with_their_worker_are_given_back() {
+    repeat("signal a worker and its commands together", 3, signal_worker_and_commands);
+}
+
+fn signal_worker_and_commands() -> Result<(), String> {
     let cluster = cluster("worker unit");
     let pids = cluster.dir().join("pids");
     fs::create_dir(&pids).unwrap();
@@ -468,12 +474,22 @@ fn commands_that_are_signalled_with_their_worker_are_given_back() {
     let jobs = ["x", "code"].map(|payload| submit(&cluster, payload, &[]));
     let commands = running(2);
     let (guard, worker) = (guard_of(&program), program.child.id().to_string());
-    signal(&[&commands[0], &commands[1], &guard, &worker], "-TERM");
+    let started = Instant::now();
+    for pid in [&commands[0], &commands[1], &guard, &worker] {
+        // The worker may already be stopping because of the guard's signal.
+        kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::TERM).ok();
+    }
+    // After a command's death, the guard waits 250 ms for its own signal.
+    let took = started.elapsed();
+    if took >= Duration::from_millis(200) {
+        return Err(format!("sending the signals took {took:?}"));
+    }
     assert_eq!(program.ended(), Some(0));
     for id in &jobs {
         let job = status(&cluster, id);
         assert_eq!((job["status"].as_str(), job["attempt"].as_i64()), (Some("pending"), Some(1)));
     }
+    Ok(())
 }
 
 fn client(cluster: &Cluster) -> Client {

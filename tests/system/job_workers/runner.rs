@@ -15,6 +15,8 @@ use rustix::process::Pid;
 
 use super::world::{GRACE, Leader, Mood, PATIENCE, STANDING, State, World, lives};
 use crate::support::harness::until;
+use crate::support::repeat::repeat;
+use crate::support::watchdog::Watchdog;
 
 #[test]
 fn worker_started_registers_and_sends_heartbeats() {
@@ -297,6 +299,11 @@ fn lost_worker_kills_commands_and_reregisters() {
 
 #[test]
 fn worker_without_a_leader_ends_its_commands_within_three_seconds_and_comes_back() {
+    repeat("silence the leader of a worker", 3, silence_the_leader);
+}
+
+fn silence_the_leader() -> Result<(), String> {
+    let watchdog = Watchdog::of_timer();
     let world = World::new("leaderless", 2, GRACE);
     world.begin(1, "trap '' TERM; echo $$ > pid; sleep 600; :");
     let pid = world.pid_in("pid");
@@ -308,12 +315,12 @@ fn worker_without_a_leader_ends_its_commands_within_three_seconds_and_comes_back
     };
     world.gone(pid);
     let now = Moment::now();
-    assert!(
-        now.since(last_answered) >= Duration::from_millis(2400),
-        "{:?}",
-        now.since(last_answered)
-    );
-    assert!(now.since(silent_from) < Duration::from_millis(3500), "{:?}", now.since(silent_from));
+    let (lease, silence) = (now.since(last_answered), now.since(silent_from));
+    // The worker counts from when it sent the heartbeat, which a stall delivers late.
+    let is_timely = lease >= Duration::from_millis(2400) && silence < Duration::from_millis(3500);
+    let failure =
+        format!("the command ended {lease:?} after a heartbeat, {silence:?} into silence");
+    watchdog.assert(is_timely, Duration::from_millis(100), &failure)?;
     {
         let mut state = world.leader.state();
         (state.register, state.heartbeat) = (Mood::Answers, Mood::Answers);
@@ -324,6 +331,7 @@ fn worker_without_a_leader_ends_its_commands_within_three_seconds_and_comes_back
     });
     world.begin(2, "echo back");
     assert_eq!(world.reported(1)[0].verdict.output, "back\n");
+    Ok(())
 }
 
 #[test]

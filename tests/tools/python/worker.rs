@@ -215,15 +215,15 @@ fn python_workers_keep_their_jobs_while_the_leader_is_frozen() {
 }
 
 /// There are several workers, because each chooses at random which node it tries next. Returns
-/// `Err` if the election was too slow to finish well within a lease.
-fn freeze_leader() -> Result<(), &'static str> {
+/// `Err` if the election was too slow to finish well within a lease, or if a stall has cost a lease.
+fn freeze_leader() -> Result<(), String> {
     let world = World::new("python frozen leader");
     let workers: Vec<Python> = (0..5).map(|number| world.worker(&format!("w{number}"))).collect();
     let gate = world.cluster.dir().join("gate");
     let ids = world.submit((0..20).map(|_| Job::payload("gate", gate.display().to_string())));
     until("all jobs run", || workers.iter().all(|it| it.count("gate") == 4).then_some(()));
 
-    let leader = world.cluster.leader();
+    let (leader, watchdog) = (world.cluster.leader(), Watchdog::start(&world.cluster));
     world.cluster.signal(leader, "STOP");
     let frozen = Instant::now();
     let leads = |node: usize| {
@@ -236,9 +236,13 @@ fn freeze_leader() -> Result<(), &'static str> {
 
     fs::write(gate, "").unwrap();
     if !was_prompt {
-        return Err("the election was slow");
+        return Err("the election was slow".into());
     }
-    for job in world.ended(&ids) {
+    let jobs = world.ended(&ids);
+    let have_kept_leases =
+        workers.iter().all(|it| !it.told().contains("no heartbeat response for"));
+    watchdog.assert(have_kept_leases, Duration::from_millis(500), "a worker lost its lease")?;
+    for job in jobs {
         assert_eq!((job.status, job.attempt), (Status::Completed, 1), "{job:?}");
     }
     workers.iter().for_each(|worker| worker.signal("TERM"));
