@@ -10,9 +10,11 @@ use crate::jobs::command::{
     WorkerOutcome,
 };
 use crate::jobs::cron::CRONS_MAX;
-use crate::jobs::dependencies::array::HAS_OPEN_ELEMENTS;
 use crate::jobs::job::Status;
 use crate::jobs::lease::ForgetOutcome;
+use crate::phrases::{
+    HAS_OPEN_ELEMENTS, KEY_TAKEN, UNIQUE_FOR_FLAG, UNIQUE_UNTIL_FLAG, WRONG_STATUS,
+};
 use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::replica::reads::change_history;
 use crate::replica::waiters::submitted;
@@ -108,11 +110,11 @@ pub(super) fn untied(why: Untied) -> Refusal {
         Untied::HolderRuns(holder) => Refusal::failed_precondition(format!(
             "job {holder} holds the unique key and is running, so it was not replaced; run `raftq \
              cancel {holder}`, then submit again. To let a job wait behind a running one, submit \
-             both with --unique-until started"
+             both with {UNIQUE_UNTIL_FLAG}"
         )),
         Untied::HolderEnded(holder) => Refusal::failed_precondition(format!(
-            "job {holder} has finished but holds the unique key until its `unique-for` period \
-             ends, so it was not replaced; use another key"
+            "job {holder} has finished but holds the unique key until its {UNIQUE_FOR_FLAG} \
+             period ends, so it was not replaced; use another key"
         )),
         Untied::HolderAwaited(holder) => Refusal::failed_precondition(format!(
             "job {holder} holds the unique key, but was not replaced because other jobs or a \
@@ -176,7 +178,7 @@ pub(super) fn atomic_rejection(ids: &[JobId], not_taken: &NotTaken) -> Refusal {
     let id = ids.get(*position).copied().unwrap_or_default();
     let refusal = if let SubmitOutcome::Taken(holder) = outcome {
         Refusal::failed_precondition(format!(
-            "job {holder} has its unique key: wait for that job to finish, or cancel it"
+            "job {holder}{KEY_TAKEN}: wait for that job to finish, or cancel it"
         ))
     } else {
         submit_result(id, outcome)
@@ -275,7 +277,7 @@ pub(super) fn retried(outcome: &RetryOutcome) -> Result<(), Refusal> {
             )))
         }
         RetryOutcome::Refused(status) => Err(Refusal::failed_precondition(format!(
-            "the job is {}: only failed or cancelled jobs can be retried",
+            "{WRONG_STATUS}{}: only failed or cancelled jobs can be retried",
             status.as_str()
         ))),
         RetryOutcome::Taken(holder) => Err(Refusal::failed_precondition(format!(
@@ -302,7 +304,7 @@ pub(super) fn purged(outcome: &PurgeOutcome) -> Result<(), Refusal> {
     match outcome {
         PurgeOutcome::Purged => Ok(()),
         PurgeOutcome::Open(status) => Err(Refusal::failed_precondition(format!(
-            "the job is {}: only finished jobs can be purged",
+            "{WRONG_STATUS}{}: only finished jobs can be purged",
             status.as_str()
         ))),
         PurgeOutcome::NotFound => Err(Refusal::not_found("no such job (any more)")),
@@ -346,7 +348,7 @@ fn bulk_result(action: Action, why: Rejection) -> Result<(), Refusal> {
             | Action::RestartIgnoringAfter => retried(&RetryOutcome::Refused(status)),
             Action::Purge => purged(&PurgeOutcome::Open(status)),
             Action::RunNow => Err(Refusal::failed_precondition(format!(
-                "the job is {}: only a pending job has a delay to skip",
+                "{WRONG_STATUS}{}: only a pending job has a delay to skip",
                 status.as_str()
             ))),
         },

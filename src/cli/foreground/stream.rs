@@ -13,7 +13,7 @@ use crate::cli::whole_output::{self, CopyError, Next, Piece, Position};
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::job::{JobView, PAST_MAX, Status};
 use crate::jobs::output_layout::{Layout, Stream};
-use crate::queue::apply::retries::UNSTARTED;
+use crate::phrases::UNSTARTED;
 use crate::types::{Fence, JobId};
 use crate::worker::emptied_files::is_stdout_emptied;
 
@@ -177,7 +177,7 @@ impl<'a> Streaming<'a> {
     /// Prints the rest of an attempt that another has replaced, and mentions the restart.
     fn end_attempt(&mut self, job: &JobView) -> Result<(), Failure> {
         let past = job.past.iter().find(|past| past.fence == self.fence());
-        if past.is_some_and(|past| past.error.ends_with(UNSTARTED)) {
+        if past.is_some_and(|past| UNSTARTED.is_in(&past.error)) {
             return Ok(());
         }
         self.has_caught_up = false;

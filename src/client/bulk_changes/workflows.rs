@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
-use crate::jobs::dependencies::workflow::{PURGED_INPUT, WORKFLOW_JOBS_MAX, Workflow};
+use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::phrases::PURGED_INPUT;
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
 
@@ -59,7 +60,7 @@ impl Client {
             let message = format!("retried {count} of {all} jobs, but not job {id}: {why}");
             return Err(rejection(Refusal { message, ..refusal }));
         }
-        if let Some(first) = first_failure.filter(|it| it.error.contains(PURGED_INPUT)) {
+        if let Some(first) = first_failure.filter(|it| PURGED_INPUT.is_in(&it.error)) {
             let message = format!("job {} failed again: {}", first.id, first.error);
             return Err(rejection(Refusal::failed_precondition(message)));
         }

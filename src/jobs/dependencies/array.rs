@@ -10,8 +10,6 @@ pub(crate) const ELEMENTS_MAX: u32 = 100_000;
 #[cfg(feature = "server")]
 pub(crate) const INDEX: &str = "index";
 
-pub(crate) const HAS_OPEN_ELEMENTS: &str = crate::phrases::HAS_OPEN_ELEMENTS.text();
-
 /// Returns the id of the element at `position`, counted from 0. The ids of an array's elements
 /// share its time, and are consecutive. The multiplication separates arrays with similar ids.
 pub(crate) fn element_id(array: JobId, position: u64) -> JobId {

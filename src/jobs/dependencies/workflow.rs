@@ -9,8 +9,6 @@ use crate::types::{JobId, QueueName};
 /// Maximum number of jobs in a workflow. All their ids fit in one response.
 pub(crate) const WORKFLOW_JOBS_MAX: usize = 100_000;
 
-pub(crate) const PURGED_INPUT: &str = crate::phrases::PURGED_INPUT.text();
-
 /// Returns the error of `job`, whose `input` was purged.
 #[cfg(feature = "server")]
 pub(crate) fn purged_input(input: &str, job: JobId) -> String {

@@ -22,8 +22,6 @@ use crate::types::{Fence, JobId, Level, Millis};
 /// together.
 const JITTER_PART: u64 = 4;
 
-pub(crate) const UNSTARTED: &str = crate::phrases::UNSTARTED.text();
-
 /// A release counts as an interruption only if the job has run for at least this long.
 pub(in crate::queue) const INTERRUPTION_MS_MIN: u64 = 1000;
 

@@ -7,6 +7,7 @@ use crate::jobs::job::record::JobRecord;
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
+use crate::phrases::NEEDS_LEVEL;
 use crate::queue::codec;
 use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::Worker;
@@ -186,7 +187,8 @@ fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
     let ReadInputs { id, fence, cursor, limit, partial } = *read;
     if machine.level() < Level::RESULTS {
         return Err(Refusal::failed_precondition(format!(
-            "reading inputs needs level {}, but the cluster has level {}; see `raftq cluster level`",
+            "reading inputs {NEEDS_LEVEL} {}, but the cluster has level {}; see `raftq cluster \
+             level`",
             Level::RESULTS,
             machine.level()
         )));
