@@ -53,14 +53,13 @@ impl ProgressThrottle {
         due.take(free).filter_map(|(fence, note)| note.begin(*fence, now)).collect()
     }
 
-    /// Removes a finished job. Returns the job's unsent update if no other update is in flight.
+    /// Removes a finished job. Returns its unsent update, even if another one is in flight.
     pub(crate) fn take_final_update(
         &mut self,
         fence: Fence,
         now: Moment,
     ) -> Option<ProgressReport> {
-        let mut note = self.notes.remove(&fence)?;
-        if note.waits() { note.begin(fence, now) } else { None }
+        self.notes.remove(&fence)?.begin(fence, now)
     }
 
     /// Handles a response. `again` requests a resend of the update, but a newer update takes
@@ -148,7 +147,8 @@ mod tests {
         notes.on_response(Fence(1), true);
         assert_eq!(percents(&notes.due(Moment(99_000))), [2], "once more");
         queue_progress(&mut notes, 100);
-        assert!(notes.take_final_update(Fence(1), Moment(99_000)).is_none(), "one is under way");
+        let last = notes.take_final_update(Fence(1), Moment(99_000));
+        assert_eq!(last.map(|it| it.percent), Some(100), "the last one cannot wait");
         assert!(notes.wake_at().is_none());
     }
 
