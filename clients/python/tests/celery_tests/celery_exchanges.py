@@ -55,7 +55,7 @@ class Case(NamedTuple):
 
     def allows(self, seen: list[int]) -> bool:
         """A consumer may also get the latest broadcasts, if its process was already listening."""
-        return len(seen) >= len(self.on_raftq()) and seen == MESSAGES[len(MESSAGES) - len(seen) :]
+        return seen == MESSAGES if self.on_raftq() else seen == sorted(set(seen))
 
     def works_in_0_5_0(self) -> bool:
         if self.type == "fanout" or not self.consumes_first:
