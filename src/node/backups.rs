@@ -28,6 +28,7 @@ use crate::web::api::backup::Backup;
 use crate::wire::reads::Consistency;
 use crate::worker::free_space::FreeSpace;
 use crate::worker::guard::environment::is_private;
+use crate::worker::hung_paths;
 
 const EVERY: Duration = Duration::from_secs(3600);
 const KEEP: u64 = 24;
@@ -85,11 +86,6 @@ impl Timetable {
     pub(super) fn start(&self, ctx: &Arc<Ctx>) -> Result<(), String> {
         let Some(dir) = &self.backup_dir else { return Ok(()) };
         let failed = |error: io::Error| format!("--backup-dir {}: {error}", dir.display());
-        // Do not stop the node. Otherwise a missing mount after a reboot could keep a majority of
-        // the nodes down.
-        if let Err(error) = prepare(dir) {
-            log::error!("{}; backups will fail until this is fixed", failed(error));
-        }
         let saver = Saver {
             ctx: Arc::clone(ctx),
             dir: std::path::absolute(dir).map_err(failed)?,
@@ -131,8 +127,7 @@ struct Saver {
 impl Saver {
     fn run(&self) {
         // Wait for the rest of the interval, so that a restart loop cannot prune all older backups.
-        let noted = fs::read_to_string(self.note()).ok().and_then(|it| it.trim().parse().ok());
-        if let Some(at) = noted.map(Millis) {
+        if let Some(at) = hung_paths::required("--backup-dir", &self.dir, || self.open()) {
             self.ctx.metrics().backup_last_success.set(at.0 / 1000);
             thread::sleep(
                 self.every.saturating_sub(Duration::from_millis(clock::wall().since(at))),
@@ -158,6 +153,16 @@ impl Saver {
                 }
             }
         }
+    }
+
+    /// Creates the directory, and returns the time of the last success. The node neither waits for
+    /// this nor stops after an error, because one bad mount could keep a majority of the nodes down.
+    fn open(&self) -> Option<Millis> {
+        if let Err(error) = prepare(&self.dir) {
+            let dir = self.dir.display();
+            log::error!("--backup-dir {dir}: {error}; backups will fail until this is fixed");
+        }
+        fs::read_to_string(self.note()).ok()?.trim().parse().ok().map(Millis)
     }
 
     /// Returns the prefix of this node's backup files. The prefix excludes other nodes' files.

@@ -3,15 +3,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_std::future::timeout;
 use crossbeam_channel::{Receiver, never, tick};
+use futures::FutureExt;
 
 use crate::clock;
 use crate::net::shared::Shared;
 use crate::net::tls::{Files, Tls, node_in_dir};
 use crate::node::config::Config;
 use crate::storage::identity::UNNAMED;
+use crate::tasks::{self, BlockingTask};
 use crate::transport::expiry::State;
 use crate::transport::plaintext::OrPlain;
+use crate::worker::hung_paths;
 
 /// Interval between two calls of [`Monitor::poll`].
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,11 +33,13 @@ const EXPIRED_REMINDER: Duration = Duration::from_secs(3600);
 /// Loads the certificates in `--tls`. Without `--id`, the certificate determines the node's id.
 pub(super) fn load(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
     let Some(dir) = &config.tls else { return Ok(None) };
-    if config.id == UNNAMED {
-        config.id = node_in_dir(dir).unwrap_or(UNNAMED);
-    }
     let or_plain = if config.insecure { OrPlain::Anywhere } else { OrPlain::Here };
-    Tls::load(dir, config.id, or_plain).map(|tls| Some(Arc::new(tls)))
+    hung_paths::required("--tls", dir, || {
+        if config.id == UNNAMED {
+            config.id = node_in_dir(dir).unwrap_or(UNNAMED);
+        }
+        Tls::load(dir, config.id, or_plain).map(|tls| Some(Arc::new(tls)))
+    })
 }
 
 /// Keeps the certificates of a running node current. Does nothing on a node without TLS.
@@ -43,6 +49,8 @@ pub(super) fn load(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
 pub(super) struct Monitor {
     shared: Arc<Shared>,
     pending: Option<Pending>,
+    /// A read that has timed out. No other read starts until it has finished.
+    hung_read: Option<BlockingTask<Result<Files, String>>>,
     /// The last logged states of the certificate and the CA, with the time of that message.
     logged: Option<((State, State), Duration)>,
 }
@@ -56,7 +64,8 @@ struct Pending {
 
 impl Monitor {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        let mut monitor = Self { shared: Arc::clone(shared), pending: None, logged: None };
+        let mut monitor =
+            Self { shared: Arc::clone(shared), pending: None, hung_read: None, logged: None };
         monitor.report_expiry();
         monitor
     }
@@ -71,7 +80,7 @@ impl Monitor {
     /// missing CA.
     pub(super) fn poll(&mut self) {
         let Some(tls) = self.shared.tls.clone() else { return };
-        let files = Files::read(tls.dir());
+        let files = self.read(&tls);
         match &mut self.pending {
             _ if files.as_ref().is_ok_and(|files| tls.is_using(files)) => self.pending = None,
             Some(pending) if pending.files == files => {
@@ -91,8 +100,22 @@ impl Monitor {
     /// in use.
     pub(super) fn reload(&mut self) {
         let Some(tls) = self.shared.tls.clone() else { return };
-        self.install(&tls, Files::read(tls.dir()), true);
+        let files = self.read(&tls);
+        self.install(&tls, files, true);
         self.report_expiry();
+    }
+
+    /// Reads the files on another thread, because the caller also handles the stop signals.
+    fn read(&mut self, tls: &Tls) -> Result<Files, String> {
+        let hung = || format!("{} does not respond. Check its mount", tls.dir().display());
+        if self.hung_read.as_mut().is_some_and(|read| read.now_or_never().is_none()) {
+            return Err(hung());
+        }
+        let dir = tls.dir().to_owned();
+        let mut read = tasks::spawn_blocking(move || Files::read(&dir));
+        let files = tasks::block_on(timeout(hung_paths::RESPONSE_TIMEOUT, &mut read));
+        self.hung_read = files.is_err().then_some(read);
+        files.unwrap_or_else(|_timeout| Err(hung()))
     }
 
     fn install(&mut self, tls: &Tls, files: Result<Files, String>, reports_error: bool) {

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use crate::clock;
 use crate::node::config::Config;
 use crate::node::systemd;
 use crate::storage::identity;
+use crate::worker::hung_paths;
 
 /// Maximum wait. The wait is so long that restarts never reach the start limit of `raftq.service`.
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -33,8 +35,10 @@ pub(crate) enum StartError {
 /// Checks the configuration, and waits up to [`WAIT_MAX`] for missing prerequisites.
 ///
 /// SIGTERM and SIGINT have no handlers yet. Either signal therefore ends the wait immediately, even
-/// during a DNS lookup.
+/// during a DNS lookup or on a hung mount.
 pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
+    hung_paths::await_response("--data", &config.data);
+    config.tls.iter().for_each(|dir| hung_paths::await_response("--tls", dir));
     config.check_values().map_err(StartError::Invalid)?;
     // A missing address or directory could also be a typo. A typo is far more likely on a manual
     // first start.
@@ -59,7 +63,13 @@ pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
         std::thread::sleep(RETRY_PAUSE);
     }
     // Avoid `Config::check`: a repeated DNS lookup could fail temporarily.
-    config.commands.fault().map_or(Ok(()), |why| Err(StartError::Invalid(why)))
+    command_dir_fault(config).map_or(Ok(()), |why| Err(StartError::Invalid(why)))
+}
+
+/// Returns an error message if `--command-dir` responds, but is not a directory.
+fn command_dir_fault(config: &Config) -> Option<String> {
+    let (dir, commands) = (config.commands.command_dir.as_ref()?, config.commands.clone());
+    hung_paths::optional("--command-dir", dir, move || commands.fault())?
 }
 
 /// Describes the first prerequisite that is worth waiting for.
@@ -86,11 +96,16 @@ fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>,
              interface up, or set --listen to an address of this host"
         )));
     }
-    let dirs = [("--command-dir", &config.commands.command_dir), ("--tls", &config.tls)];
-    Ok(dirs.into_iter().find_map(|(flag, dir)| {
-        let dir = dir.as_ref().filter(|dir| dir.try_exists().is_ok_and(|exists| !exists))?;
-        Some(format!("{flag} {}: no such directory. Mount or create it", dir.display()))
-    }))
+    let commands = config.commands.command_dir.as_ref().and_then(|dir| {
+        let owned = dir.clone();
+        hung_paths::optional("--command-dir", dir, move || missing_dir("--command-dir", &owned))?
+    });
+    Ok(commands.or_else(|| missing_dir("--tls", config.tls.as_ref()?)))
+}
+
+fn missing_dir(flag: &str, dir: &Path) -> Option<String> {
+    let is_missing = dir.try_exists().is_ok_and(|exists| !exists);
+    is_missing.then(|| format!("{flag} {}: no such directory. Mount or create it", dir.display()))
 }
 
 /// Returns whether a lookup failed with `EAI_AGAIN` or `EAI_SYSTEM` (`getaddrinfo(3)`).

@@ -58,6 +58,7 @@ use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
 use crate::worker::equipment::{Equipment, EquipmentArgs};
 use crate::worker::huge_pages;
+use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
 use crate::worker::orphans::end_survivors;
 use crate::worker::output_files::Janitor;
@@ -295,7 +296,8 @@ impl Node {
         let options =
             Options { segment_bytes: config.segment_bytes, log_keep_bytes: config.log_keep_bytes };
         let (events, storage_events) = bounded(STORAGE_EVENTS_MAX);
-        let Opened { storage, recovered } = open_disk(&config, &options, events)?;
+        let Opened { storage, recovered } =
+            hung_paths::required("--data", &config.data, || open_disk(&config, &options, events))?;
         let (snapshot, machine) = load_within(&storage, &lookout, &config.data)?;
         let (dir, keeper) = (recovered.dir, storage.keeper());
         let founders = if config.join.is_some() { Vec::new() } else { config.peers_sorted() };
@@ -409,7 +411,9 @@ impl Node {
             }
         }
         notifier.stopping();
-        let code = self.shut_down();
+        let (code, data) = (self.shut_down(), self.config.data.clone());
+        // This deletes the socket.
+        hung_paths::required("--data", &data, || drop(self));
         retired.map_or(code, |why| fatal_exit_code(Some(Err(why))))
     }
 
@@ -435,12 +439,14 @@ impl Node {
         let worker = self.worker.take();
         let (repairs, is_retired) =
             (Arc::clone(&self.repairs), self.is_retired.load(Ordering::Relaxed));
+        let data = self.config.data.clone();
+        let finish_repairs = move || hung_paths::required("--data", &data, || repairs.finish());
         tasks::spawn(async move {
             if let Some(worker) = worker {
                 let report = worker.stop().await;
                 log::info!("the built-in worker stopped after {} jobs", report.finished);
             }
-            let is_intact = is_retired || tasks::URGENT.run(move || repairs.finish()).await;
+            let is_intact = is_retired || tasks::URGENT.run(finish_repairs).await;
             let _is_aborted = done.send(is_intact).is_err();
         });
         let is_intact = crossbeam_channel::select! {
@@ -461,7 +467,7 @@ impl Node {
         self.send_control(Control::Quit);
         match self.ended.recv_timeout(CLOSE_TIMEOUT) {
             Ok(Ok(())) | Err(RecvTimeoutError::Timeout) => {
-                self.repairs.record_end();
+                hung_paths::required("--data", &self.config.data, || self.repairs.record_end());
                 log::info!("node {} has stopped", self.config.id);
                 i32::from(!is_intact)
             }

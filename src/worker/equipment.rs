@@ -11,6 +11,7 @@ use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::jobs::resources::{GPU, MEMORY, Resources, Selection};
 use crate::types::WorkerId;
 use crate::worker::gpus;
+use crate::worker::hung_paths;
 use crate::worker::output_files::{KEEP_BYTES_MIN, OutputDir, OutputFiles};
 
 /// The directory of output files within a data directory.
@@ -118,12 +119,23 @@ impl EquipmentArgs {
         if slots == 0 && !self.resources.is_empty() {
             return Some("--resource needs slots: remove it, or raise --slots".into());
         }
-        let missing = self.output_dir.as_ref().filter(|dir| !dir.is_dir());
-        let missing =
-            missing.map(|dir| format!("--output-dir {}: no such directory", dir.display()));
+        let missing = self.in_output_dir(|dir| {
+            (!dir.is_dir()).then(|| format!("--output-dir {}: no such directory", dir.display()))
+        });
         // The options are valid or not, whatever this host has.
         let declared = self.declared(Some(1 << 30), || vec!["0".into()]);
-        declared.err().map(|why| format!("--resource: {why}")).or(missing)
+        declared.err().map(|why| format!("--resource: {why}")).or(missing.flatten())
+    }
+
+    /// Runs `work` on `--output-dir`. Returns `None` if that option is not set, or if the directory
+    /// does not respond.
+    fn in_output_dir<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path) -> T + Clone + Send + 'static,
+    ) -> Option<T> {
+        let dir = self.output_dir.as_ref()?;
+        let owned = dir.clone();
+        hung_paths::optional("--output-dir", dir, move || work(&owned))
     }
 
     pub(crate) fn has_resources(&self) -> bool {
@@ -133,7 +145,7 @@ impl EquipmentArgs {
     /// Returns whether the output files are on the disk of this directory.
     pub(crate) fn shares_disk_with(&self, data: &Path) -> bool {
         let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
-        self.output_dir.as_deref().is_none_or(|dir| device(dir) == device(data))
+        self.output_dir.is_none() || self.in_output_dir(device) == Some(device(data))
     }
 
     /// Creates the equipment of a worker. `is_named` says that a restart keeps the worker's name.
@@ -159,14 +171,22 @@ impl EquipmentArgs {
             absolute(path).map_err(|error| format!("cannot find the output directory: {error}"))?;
         let dir =
             (self.output_keep > 0).then(|| OutputDir::new(path, self.output_keep, is_temporary));
-        if let Some(dir) = dir.as_ref().filter(|_| self.output_dir.is_some()) {
-            dir.create()
-                .map_err(|error| format!("cannot create {}: {error}", dir.path().display()))?;
+        let files = OutputFiles::new(dir.clone());
+        if let Some(dir) = dir.filter(|_| self.output_dir.is_some()) {
+            // Until the directory responds, a write to it would block its command.
+            files.suspend();
+            let suspended = files.clone();
+            let created = self.in_output_dir(move |_parent| {
+                let created = dir.create();
+                suspended.resume();
+                created.map_err(|error| format!("cannot create {}: {error}", dir.path().display()))
+            });
+            created.transpose()?;
         }
         Ok(Equipment {
             resources: self.declared(memory_bytes, gpus::detect)?,
             selection: Selection::default(),
-            files: OutputFiles::new(dir),
+            files,
             is_never_cloned: self.never_cloned,
         })
     }

@@ -19,6 +19,7 @@ pub mod guard;
 pub mod guard_link;
 pub mod guard_protocol;
 pub mod huge_pages;
+pub(crate) mod hung_paths;
 pub(crate) mod job_endpoint;
 mod job_variables;
 pub mod live_output;

@@ -2,7 +2,7 @@
 
 pub use crate::compat::worker_runner::*;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -31,6 +31,7 @@ use crate::worker::gpus;
 use crate::worker::guard::cgroup;
 use crate::worker::guard_link::{FromGuard, Link};
 use crate::worker::guard_protocol::{Event, Measurement, Order, Settings, Start};
+use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
 use crate::worker::orphans::kernel_fault;
 use crate::worker::output_files::OutputFiles;
@@ -470,10 +471,11 @@ impl Driver {
             if saves.load(Ordering::Relaxed) != number {
                 return;
             }
-            let write = move || match &reports {
-                Some(reports) => saved_reports::write(&dir, reports),
-                None => saved_reports::remove(&dir),
+            let save = move |dir: &Path| match &reports {
+                Some(reports) => saved_reports::write(dir, reports),
+                None => saved_reports::remove(dir),
             };
+            let write = move || hung_paths::required("--data", &dir, || save(&dir));
             if let Err(error) = tasks::spawn_blocking(write).await {
                 log::warn!("cannot save the worker's state for its next start: {error}");
             }

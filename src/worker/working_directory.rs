@@ -7,6 +7,7 @@ use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 
 use crate::worker::guard::environment::CommandDefaults;
+use crate::worker::hung_paths;
 use crate::worker::user::User;
 
 /// Checks the directory of command jobs. `user` is set if commands run as another user.
@@ -18,12 +19,18 @@ pub(crate) fn check(defaults: &CommandDefaults, user: Option<&User>) {
         (None, None) if defaults.inherit_env => Path::new("."),
         (None, None) => own.home(),
     };
-    warn_if_unwritable(dir, user, "Set --command-dir to a writable directory");
+    check_unless_hung(dir, user, "Set --command-dir to a writable directory");
 }
 
 /// Checks the directory of the program of `worker --exec`.
 pub(crate) fn check_current() {
-    warn_if_unwritable(Path::new("."), None, "Start the worker in a writable directory");
+    check_unless_hung(Path::new("."), None, "Start the worker in a writable directory");
+}
+
+fn check_unless_hung(dir: &Path, user: Option<&User>, remedy: &'static str) {
+    let (owned, user) = (dir.to_owned(), user.cloned());
+    let check = move || warn_if_unwritable(&owned, user.as_ref(), remedy);
+    hung_paths::optional("the working directory", dir, check);
 }
 
 fn warn_if_unwritable(dir: &Path, user: Option<&User>, remedy: &str) {

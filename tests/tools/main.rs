@@ -21,6 +21,7 @@ mod certificates;
 mod client_access;
 mod disk;
 mod http_workers;
+mod hung_mounts;
 mod init;
 mod job_tokens;
 mod launcher;
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
         certificates::tests(),
         client_access::tests(),
         disk::tests(),
+        hung_mounts::tests(),
         init::tests(),
         job_tokens::tests(),
         launcher::tests(),

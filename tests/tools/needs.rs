@@ -31,6 +31,11 @@ pub(crate) const MOUNT_NAMESPACE: Need = Need {
     what: "root and a mount namespace",
     probe: "unshare --mount mount --bind /proc/version /proc/meminfo",
 };
+pub(crate) const FUSE: Need = Need {
+    what: "root, nsenter and FUSE",
+    probe: "unshare --mount sh -ec 'nsenter --version; exec 9<>/dev/fuse; \
+            mount -ict fuse -o fd=9,rootmode=40000,user_id=0,group_id=0 hung /tmp'",
+};
 pub(crate) const NET_NAMESPACE: Need = Need {
     what: "ip, and user, mount and network namespaces",
     probe: "unshare --map-root-user --mount --net sh -ec \

@@ -9,6 +9,7 @@ use clap::{Arg, ArgMatches, Command};
 
 use crate::cli::config::file::{ConfigFile, FLAG, Setting, consumes_remaining_args, key_of};
 use crate::cli::support::exit::Failure;
+use crate::worker::hung_paths;
 
 /// Expands `--config` in a command line, if the flag is present.
 pub(in crate::cli) fn expand(
@@ -20,7 +21,8 @@ pub(in crate::cli) fn expand(
     let Some((verb, given)) = parse_leniently(&args, grammar()) else { return Ok(args) };
     // The `--config` argument may belong to a job's command rather than to raftq.
     let Ok(Some(path)) = given.try_get_one::<PathBuf>(FLAG) else { return Ok(args) };
-    let settings = in_force(&ConfigFile::read(path)?, &verb, &given)?;
+    let file = hung_paths::required("--config", path, || ConfigFile::read(path))?;
+    let settings = in_force(&file, &verb, &given)?;
     Ok(insert(args, at, &settings))
 }
 

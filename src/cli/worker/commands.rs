@@ -2,7 +2,7 @@
 
 use std::env;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::parser::ValueSource;
@@ -141,6 +141,11 @@ impl CommandFlags {
             Some(format!("--run-as {user}: {why}"))
         });
         run_as.or_else(|| self.defaults.fault())
+    }
+
+    /// Returns `--command-dir`, if this is a command worker.
+    pub(super) fn command_dir(&self) -> Option<&Path> {
+        self.defaults.command_dir.as_deref().filter(|_| self.commands)
     }
 
     /// Returns the user that runs commands, unless the worker runs as the same user.

@@ -8,7 +8,7 @@ mod lifecycle;
 
 pub use crate::compat::cli_worker::*;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -43,6 +43,7 @@ use crate::phrases::{NEEDS_LEVEL, SELECTION_FIELD};
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
 use crate::worker::equipment::{self, Equipment, EquipmentArgs};
+use crate::worker::hung_paths;
 use crate::worker::live_output::Live;
 use crate::worker::output_files::Janitor;
 use crate::worker::runner::{Config, Jobs, Runner};
@@ -456,9 +457,24 @@ fn start_exec(
 
 /// Runs a worker until it is stopped.
 fn work(options: &WorkerOptions, session: &Session) -> Outcome {
+    await_paths(options);
     let mut lifecycle = Lifecycle::start().map_err(cannot)?;
     let outcome = serve(options, &mut lifecycle, session);
     outcome.inspect_err(|failure| lifecycle.failed(&failure.message))
+}
+
+/// Waits for the paths without which the worker could finish no job. [`check`] reports their errors.
+fn await_paths(options: &WorkerOptions) {
+    if let Some(dir) = &options.args.data {
+        hung_paths::await_response("--data", dir);
+    }
+    if let Some(dir) = options.commands.flags().ok().and_then(CommandFlags::command_dir) {
+        hung_paths::await_response("--command-dir", dir);
+    }
+    if let Some(program) = options.args.exec.first() {
+        let _is_found =
+            hung_paths::required("--exec", Path::new(program), || look_up(program).is_ok());
+    }
 }
 
 fn cannot(why: String) -> Failure {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_std::channel::{self, Receiver, Sender};
@@ -37,6 +37,7 @@ pub(crate) struct OutputFiles(Arc<Inner>);
 struct Inner {
     /// `None` if the worker keeps no files.
     dir: Option<OutputDir>,
+    is_suspended: AtomicBool,
     reserve_bytes: AtomicU64,
     /// Wakes the janitor when the guard has created a file.
     created: (Sender<()>, Receiver<()>),
@@ -44,7 +45,27 @@ struct Inner {
 
 impl OutputFiles {
     pub(crate) fn new(dir: Option<OutputDir>) -> Self {
-        Self(Arc::new(Inner { dir, reserve_bytes: 0.into(), created: channel::bounded(1) }))
+        Self(Arc::new(Inner {
+            dir,
+            is_suspended: false.into(),
+            reserve_bytes: 0.into(),
+            created: channel::bounded(1),
+        }))
+    }
+
+    /// Keeps no files until [`Self::resume`].
+    pub(in crate::worker) fn suspend(&self) {
+        self.0.is_suspended.store(true, Ordering::SeqCst);
+    }
+
+    pub(in crate::worker) fn resume(&self) {
+        self.0.is_suspended.store(false, Ordering::SeqCst);
+        // The directory may have files from an earlier run.
+        self.note_new_file();
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.0.is_suspended.load(Ordering::SeqCst)
     }
 
     /// Sets how much free space the node needs.
@@ -53,12 +74,15 @@ impl OutputFiles {
         self.0.reserve_bytes.store(rounded, Ordering::Relaxed);
     }
 
+    /// Returns the space that the files must leave free, which is all of it during a suspension.
+    /// The guard gets new settings whenever this value changes.
     pub(in crate::worker) fn reserve_bytes(&self) -> u64 {
-        self.0.reserve_bytes.load(Ordering::Relaxed)
+        if self.is_suspended() { u64::MAX } else { self.0.reserve_bytes.load(Ordering::Relaxed) }
     }
 
     pub(in crate::worker) fn dir(&self) -> Option<OutputDir> {
-        Some(OutputDir { reserve_bytes: self.reserve_bytes(), ..self.0.dir.clone()? })
+        let dir = self.0.dir.clone().filter(|_| !self.is_suspended())?;
+        Some(OutputDir { reserve_bytes: self.reserve_bytes(), ..dir })
     }
 
     pub(in crate::worker) fn note_new_file(&self) {
