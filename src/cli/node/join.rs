@@ -9,7 +9,8 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 
 use crate::cli::cert::ca_directory::install_node;
-use crate::cli::node::ticket_address;
+use crate::cli::node::ticket_address::{self, PeersEntry};
+use crate::cli::support::credentials::{KNOWN, setting};
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::support::owned_files::make_dir;
@@ -21,6 +22,7 @@ use crate::transport::certificates;
 use crate::transport::inspection::expiries_at;
 use crate::transport::tls::{Connector, first_certificate};
 use crate::types::NodeId;
+use crate::worker::hung_paths;
 
 /// Timeout for the certificate request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,7 +55,10 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     let (mut whole, values) = take_joins(&args);
     let (tickets, mut addrs): (Vec<_>, Vec<_>) = values.into_iter().partition(|it| is_ticket(it));
     let Some(ticket) = tickets.last() else { return Ok(args) };
-    let ticket = read(ticket)?;
+    let ticket = match ticket.strip_prefix('@') {
+        Some(file) => hung_paths::required("the ticket", Path::new(file), || read(ticket))?,
+        None => read(ticket)?,
+    };
     let own = ticket.own_address().ok_or_else(|| Failure::usage("the ticket has no address"))?;
     let joins =
         ticket.joins_at.is_some() || !addrs.is_empty() || args.iter().any(|arg| arg == "--replace");
@@ -78,12 +83,19 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         let mut beside = Path::new(&data).components().collect::<PathBuf>().into_os_string();
         beside.push("-tls");
         let tls = given("--tls").unwrap_or(beside);
-        if !Path::new(&tls).join(CERTIFICATE).exists() {
-            fetch(&ticket, Path::new(&tls))?;
+        let (data, tls_dir) = (Path::new(&data), Path::new(&tls));
+        hung_paths::await_response("--data", data);
+        hung_paths::await_response("--tls", tls_dir);
+        if !tls_dir.join(CERTIFICATE).exists() {
+            let settings = setting(KNOWN).unwrap_or_default();
+            let save_settings = redeem(&ticket, tls_dir)?;
+            hung_paths::optional("the setting", &settings, save_settings);
+            announce(&ticket, tls_dir);
         }
         // If `--peers` is given explicitly, a bootstrap node takes its address from that list.
         if given("--advertise").is_none() && (joins || given("--peers").is_none()) {
-            let addr = ticket_address::advertised(own, &listen, Path::new(&data), Path::new(&tls));
+            let entry = given("--peers").and_then(|it| PeersEntry::find(it.to_str()?, &ticket));
+            let addr = ticket_address::advertised(own, entry, &listen, data, tls_dir);
             add("--advertise", addr.into());
         }
         add("--tls", tls);
@@ -145,8 +157,21 @@ pub(in crate::cli) fn read(text: &str) -> Result<Ticket, Failure> {
     Ticket::parse(&text).map_err(Failure::usage)
 }
 
-/// Requests a certificate, and saves it with a locally generated private key.
+/// Gets a certificate for the node's directory and for the user's settings.
 pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> {
+    let save_settings = redeem(ticket, dir)?;
+    save_settings();
+    announce(ticket, dir);
+    Ok(())
+}
+
+fn announce(ticket: &Ticket, dir: &Path) {
+    narrate(&format!("raftq: node {} has its certificate, in {}", ticket.node, dir.display()));
+}
+
+/// Requests a certificate, and saves it with a locally generated private key. Returns a function
+/// that also saves both in the user's settings.
+fn redeem(ticket: &Ticket, dir: &Path) -> Result<impl FnOnce() + Clone + Send + use<>, Failure> {
     // Fail before the ticket is used up.
     make_dir(dir)?;
     let (request, key) = certificates::request().map_err(Failure::other)?;
@@ -193,9 +218,8 @@ pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> 
     install_node(dir, NodeId(ticket.node), &given.authority, &given.certificate, &key)?;
     let folder = dir.display();
     let otherwise = format!("RAFTQ_CA={folder}/{CA} RAFTQ_CERT={folder}/{CERTIFICATE}");
-    settle(&given.authority, &(given.certificate + &key), &otherwise);
-    narrate(&format!("raftq: node {} has its certificate, in {}", ticket.node, dir.display()));
-    Ok(())
+    let (authority, own) = (given.authority, given.certificate + &key);
+    Ok(move || settle(&authority, &own, &otherwise))
 }
 
 /// Waits until `tls` accepts the certificate of the node at `addr`. Stops early if the node is

@@ -3,30 +3,71 @@
 //! `--listen` can differ from the ticket's address for two reasons: the node is behind NAT, or it
 //! has moved. The node records its listen address when it first uses the ticket. Only a later
 //! change of that address counts as a move.
+//!
+//! An entry in `--peers` can differ for two reasons as well: the node has moved there, or the list
+//! is older than the ticket. The address that leads to this process is the right one.
 
 use std::fs;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 
 use crate::cli::support::exit::narrate;
+use crate::format::ticket::Ticket;
+use crate::format::values;
 use crate::storage::identity;
 
 /// The file in the TLS directory that holds the ticket's address and the first listen address.
 const RECORD: &str = "ticket-listen";
 
+/// The node's own address in an explicit `--peers`.
+pub(super) struct PeersEntry {
+    addr: String,
+    /// The node had this address at bootstrap, so the entry is no newer than the ticket.
+    is_initial: bool,
+}
+
+impl PeersEntry {
+    pub(super) fn find(peers: &str, ticket: &Ticket) -> Option<Self> {
+        let own_in = |list: &str| {
+            let mut peers = values::peers(list).ok()?.0.into_iter();
+            peers.find(|(id, _)| id.0 == ticket.node).map(|(_, addr)| addr)
+        };
+        let addr = own_in(peers)?;
+        Some(Self { is_initial: own_in(&ticket.peers).as_ref() == Some(&addr), addr })
+    }
+
+    /// Returns whether this entry is a better address than `other`.
+    fn replaces(&self, other: &str, listen: &str) -> bool {
+        match (leads_here(&self.addr, listen), leads_here(other, listen)) {
+            (true, false) => true,
+            (false, true) => false,
+            (true, true) | (false, false) => !self.is_initial,
+        }
+    }
+}
+
 /// Returns the address to advertise. The ticket's address is used unless `listen` has changed since
-/// the first start.
-pub(super) fn advertised(ticket_addr: &str, listen: &str, data: &Path, tls: &Path) -> String {
+/// the first start, or `--peers` has a better one.
+pub(super) fn advertised(
+    ticket_addr: &str,
+    entry: Option<PeersEntry>,
+    listen: &str,
+    data: &Path,
+    tls: &Path,
+) -> String {
     let record = tls.join(RECORD);
     let has_started = data.join(identity::NAME).exists();
     let first_listen = read_record(&record, ticket_addr).filter(|_| has_started);
-    if let Some(first_listen) = first_listen.as_deref().filter(|first| *first != listen) {
-        return after_move(ticket_addr, first_listen, listen);
-    }
+    let moved = first_listen.as_deref().filter(|first| *first != listen);
+    let moved = moved.map(|first| after_move(ticket_addr, first, listen));
     if first_listen.is_none() {
         // If the directory is read-only, the user must pass `--advertise` after moving the node.
         // The warning below explains this.
         let _is_read_only = fs::write(&record, format!("{ticket_addr} {listen}\n")).is_err();
+    }
+    let entry = entry.filter(|it| it.replaces(moved.as_deref().unwrap_or(ticket_addr), listen));
+    if let Some(addr) = entry.map(|it| it.addr).or(moved) {
+        return addr;
     }
     if reaches(ticket_addr, listen) == Some(false) {
         narrate(&format!(
@@ -58,6 +99,13 @@ fn after_move(ticket_addr: &str, first_listen: &str, listen: &str) -> String {
     }
 }
 
+/// Returns whether `addr` belongs to this host, and reaches `listen` directly.
+fn leads_here(addr: &str, listen: &str) -> bool {
+    let is_local = |found: SocketAddr| UdpSocket::bind((found.ip(), 0)).is_ok();
+    reaches(addr, listen) == Some(true)
+        && addr.to_socket_addrs().is_ok_and(|mut all| all.any(is_local))
+}
+
 /// Returns whether a connection to `addr` can reach `listen` directly. Returns `None` if a host
 /// name does not resolve.
 fn reaches(addr: &str, listen: &str) -> Option<bool> {
@@ -70,4 +118,27 @@ fn reaches(addr: &str, listen: &str) -> Option<bool> {
         return Some(port.parse() == Ok(wildcard.port()));
     }
     Some(addr.to_socket_addrs().ok()?.any(|it| listens.contains(&it)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_entry_wins_unless_it_is_outdated() {
+        // No host has an address of 192.0.2.0/24 (RFC 5737).
+        let (here, gone, nat) = ("127.0.0.1:7101", "192.0.2.1:7101", "192.0.2.2:7101");
+        for (entry, is_initial, ticket, listen, wins) in [
+            (here, false, gone, "0.0.0.0:7101", true),
+            (here, true, gone, "0.0.0.0:7101", true),
+            (here, false, "127.0.0.1:7102", here, true),
+            (gone, false, here, "0.0.0.0:7101", false),
+            (gone, true, here, here, false),
+            (nat, false, gone, "0.0.0.0:7101", true),
+            (gone, true, nat, "0.0.0.0:7101", false),
+        ] {
+            let peers = PeersEntry { addr: entry.into(), is_initial };
+            assert_eq!(peers.replaces(ticket, listen), wins, "{entry}, {ticket}, {listen}");
+        }
+    }
 }

@@ -8,6 +8,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support::binary::raftq_binary;
 use crate::support::harness::{Cluster, until};
+use crate::support::service::Running;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -142,6 +143,22 @@ fn node_with_a_ticket_moves_when_its_listen_address_changes() {
         }
         let log = cluster.log(2);
         assert!(!log.contains("--peers") && !log.contains("--advertise"), "{log}");
+    }
+}
+
+/// With a wildcard in `--listen`, only `--peers` can tell a node that its host has changed.
+#[test]
+fn entry_in_peers_moves_a_node_with_a_ticket_unless_it_is_outdated() {
+    let (cluster, ticket) = cluster_with_ticket(false);
+    let (_, port) = cluster.addr(2).rsplit_once(':').unwrap();
+    let (gone, moved) = ("127.0.0.1:1", format!("127.0.0.2:{port}"));
+    for (entry, expected) in [(gone, cluster.addr(2)), (moved.as_str(), moved.as_str())] {
+        let mut node = Command::new(raftq_binary());
+        node.args(["node", "--join", &ticket, "--join", cluster.addr(1), "--slots", "0"]);
+        node.args(["--listen", &format!("0.0.0.0:{port}"), "--data"]).arg(cluster.data(2));
+        node.args(["--peers", &format!("1={},2={entry}", cluster.addr(1))]);
+        let _node = Running::start(node.env("XDG_CONFIG_HOME", cluster.settings()));
+        wait_alive_at(&cluster, expected);
     }
 }
 
