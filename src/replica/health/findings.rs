@@ -39,6 +39,7 @@ impl<W> Replica<W> {
             let others = [
                 self.low_memory(id),
                 self.wrong_clock(id),
+                self.outdated_address(member),
                 self.absence(member).filter(|_| !is_explained),
             ];
             health.findings.extend(disk.into_iter().chain(others).flatten());
@@ -84,6 +85,18 @@ impl<W> Replica<W> {
         let since = self.health.lagging_since.get(&id);
         since.is_some_and(|at| self.now.0 - at.0 >= LAGGING_TICKS_MAX)
             && self.voters_in_sync().count() <= majority(self.raft.configuration().voters.len())
+    }
+
+    /// This is only a warning, because the node still votes and receives entries.
+    fn outdated_address(&self, member: Member<'_>) -> Option<Finding> {
+        let (id, recorded, reached) = (member.id, member.addr, self.fallback_address(member)?);
+        let cause = format!(
+            "Node {id} did not respond at its recorded address {recorded}, but at {reached}. \
+             Clients and workers may not find it."
+        );
+        let remedy =
+            format!("Restart it with --advertise {reached}, or repair the recorded address.");
+        Some(Finding::warning(kinds::ADDRESS_OUTDATED, Some(id), cause, &remedy))
     }
 
     fn full_disk(&self, id: NodeId) -> Option<Finding> {

@@ -191,7 +191,8 @@ impl<W> Replica<W> {
         let known = self.raft.configuration();
         let is_alone = known.members().count() == 1;
         known.members().find_map(|member| {
-            let NodeAddresses { advertised, reached } = self.cluster.addresses.get(&member.dir?)?;
+            let NodeAddresses { advertised, reached, .. } =
+                self.cluster.addresses.get(&member.dir?)?;
             let is_true = (is_alone || advertised == reached) && self.raft.is_responsive(member.id);
             Some((
                 member.id,

@@ -4,6 +4,7 @@
 //! address that a node last advertised. A response goes to the sender of the request, even if the
 //! sender is not yet in this node's log.
 
+use crate::raft::configuration::Member;
 use crate::raft::core::Role;
 use crate::raft::message::Configuration;
 use crate::replica::core::Replica;
@@ -47,6 +48,8 @@ pub(in crate::replica) struct NodeAddresses {
     /// The address at which the node was reached. This address is kept so that a mistyped address
     /// cannot replace a working address.
     pub(super) reached: Option<String>,
+    /// The address at which that node last reached this node.
+    dialled: Option<String>,
 }
 
 impl<W> Replica<W> {
@@ -67,11 +70,31 @@ impl<W> Replica<W> {
         let other = self.cluster.addresses.entry(dir).or_default();
         other.advertised = met.addr.clone().or(other.advertised.take());
         other.reached = met.reached_at.clone().or(other.reached.take());
+        other.dialled = met.dialled.clone().or(other.dialled.take());
         let own = self.cluster.addresses.entry(self.config.dir).or_default();
         if met.dialled == own.advertised {
             own.reached.clone_from(&met.dialled);
         }
         self.cluster.are_routes_stale |= met.addr.is_some();
+    }
+
+    /// On a leader, returns where a running member was reached, if that is neither its recorded nor
+    /// its advertised address. Links try both before they fall back to `--peers`.
+    pub(in crate::replica) fn fallback_address(&self, member: Member<'_>) -> Option<&str> {
+        self.leader.as_ref()?;
+        let addresses = &self.cluster.addresses;
+        let of_running = |peer: Member<'_>| {
+            let silence = self.raft.silence_of(peer.id)?;
+            addresses.get(&peer.dir?).filter(|_| silence <= self.config.raft.liveness_ticks)
+        };
+        let advertised = addresses.get(&member.dir?)?.advertised.as_deref()?;
+        let is_fallback = |addr: &&str| *addr != member.addr && *addr != advertised;
+        if member.id != self.raft.id() {
+            return of_running(member)?.reached.as_deref().filter(is_fallback);
+        }
+        let peers = self.raft.configuration().members().filter_map(of_running);
+        let dialled: Vec<&str> = peers.filter_map(|it| it.dialled.as_deref()).collect();
+        dialled.first().copied().filter(|_| dialled.iter().all(is_fallback))
     }
 
     /// Records the data directory of the process that is sending messages with this node id.

@@ -25,6 +25,7 @@ pub(crate) mod kinds {
         pub(crate) const LINK_DOWN: &str = "link_down";
         pub(crate) const LINK_STALLED: &str = "link_stalled";
         pub(crate) const LINK_SLOW: &str = "link_slow";
+        pub(crate) const ADDRESS_OUTDATED: &str = "address_outdated";
         pub(crate) const LAGGING: &str = "lagging";
         pub(crate) const DISK_FULL: &str = "disk_full";
         pub(crate) const DISK_LOW: &str = "disk_low";
