@@ -65,17 +65,24 @@ impl Totals {
 pub(crate) struct TotalSeries {
     queue: QueueName,
     task: Arc<str>,
+    /// Distinguishes the series where the task's name is hidden. This process never reuses it.
+    number: u64,
     totals: Totals,
     created: Ticks,
     updated: Ticks,
-    /// Shared by all clones, because a scrape reads a clone. The replica never reads it.
-    is_scraped: Arc<AtomicBool>,
+    /// Whether the series was scraped with its task's name, and without it. Shared by all clones,
+    /// because a scrape reads a clone. The replica never reads it.
+    is_scraped: Arc<(AtomicBool, AtomicBool)>,
 }
 
 impl TotalSeries {
     /// Returns the queue and the task.
     pub(crate) fn labels(&self) -> (&str, &str) {
         (self.queue.as_str(), &self.task)
+    }
+
+    pub(crate) fn number(&self) -> u64 {
+        self.number
     }
 
     pub(crate) fn totals(&self) -> Totals {
@@ -86,8 +93,9 @@ impl TotalSeries {
     ///
     /// `rate()` ignores the value with which a series appears, so it would miss a task's first
     /// burst of failures. If an old series started at zero, its history would look like a burst.
-    pub(crate) fn scrape(&self, now: Ticks) -> Totals {
-        let is_first = !self.is_scraped.swap(true, Ordering::Relaxed);
+    pub(crate) fn scrape(&self, now: Ticks, shows_task: bool) -> Totals {
+        let is_scraped = if shows_task { &self.is_scraped.0 } else { &self.is_scraped.1 };
+        let is_first = !is_scraped.swap(true, Ordering::Relaxed);
         let is_new = now.0.saturating_sub(self.created.0) < NEW_TICKS;
         if is_first && is_new { Totals::default() } else { self.totals }
     }
@@ -102,6 +110,8 @@ pub(crate) struct TaskTotals {
     /// The terms in which this process has led, newest first.
     own_terms: VecDeque<Term>,
     next_eviction: Ticks,
+    /// The number of the newest series.
+    last_number: u64,
 }
 
 impl TaskTotals {
@@ -138,9 +148,11 @@ impl TaskTotals {
         if self.series.len() >= TASKS_MAX {
             return None;
         }
+        self.last_number += 1;
         let series = TotalSeries {
             queue: queue.clone(),
             task: task.into(),
+            number: self.last_number,
             totals: Totals::default(),
             created: now,
             updated: now,
@@ -220,7 +232,7 @@ mod tests {
         for (age, first) in [(NEW_TICKS - 1, 0), (NEW_TICKS, 1)] {
             let mut totals = leader();
             totals.note(&completed("charge", 1), OWN, Ticks(0));
-            let scrape = || totals.series().first().unwrap().scrape(Ticks(age)).completed;
+            let scrape = || totals.series().first().unwrap().scrape(Ticks(age), true).completed;
             assert_eq!([scrape(), scrape()], [first, 1]);
         }
     }

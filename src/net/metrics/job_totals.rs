@@ -1,7 +1,8 @@
 //! The metrics of finished jobs and attempts, by queue and task.
 
+use crate::collections;
 use crate::net::metrics::prometheus::{Page, escape};
-use crate::replica::task_totals::{BUCKETS_MS, TaskTotals, Totals};
+use crate::replica::task_totals::{BUCKETS_MS, TaskTotals, TotalSeries, Totals};
 use crate::types::Ticks;
 
 /// The queue and task of the jobs that have no series of their own. No queue can have this name.
@@ -9,14 +10,32 @@ const OVERFLOW: &str = "(other)";
 
 /// Writes the totals. `scraped_at` is set if the reader is Prometheus, for which a new series
 /// starts at zero.
-pub(super) fn render(all: &TaskTotals, scraped_at: Option<Ticks>, page: &mut Page) {
-    let rows: Vec<(String, Totals)> = all
-        .series()
-        .iter()
-        .map(|it| (it.labels(), scraped_at.map_or_else(|| it.totals(), |now| it.scrape(now))))
-        .chain([((OVERFLOW, OVERFLOW), all.overflow())])
-        .map(|((queue, task), it)| (format!("queue=\"{queue}\",task=\"{}\"", escape(task)), it))
-        .collect();
+///
+/// Without `shows_tasks`, numbers replace the task names. The series are the same, so that an alert
+/// works for every scraper.
+pub(super) fn render(
+    all: &TaskTotals,
+    scraped_at: Option<Ticks>,
+    shows_tasks: bool,
+    page: &mut Page,
+) {
+    let labels = |queue: &str, task: &str| format!("queue=\"{queue}\",task=\"{}\"", escape(task));
+    let row = |series: &TotalSeries| {
+        let totals =
+            scraped_at.map_or_else(|| series.totals(), |now| series.scrape(now, shows_tasks));
+        let (queue, task) = series.labels();
+        match shows_tasks || task.is_empty() {
+            true => (labels(queue, task), totals),
+            false => (labels(queue, &format!("(hidden {})", series.number())), totals),
+        }
+    };
+    let overflow = (labels(OVERFLOW, OVERFLOW), all.overflow());
+    let mut rows: Vec<(String, Totals)> = all.series().iter().map(row).collect();
+    if !shows_tasks {
+        // The order of the names would reveal something about them.
+        collections::sort_by(&mut rows, |one, other| one.0.cmp(&other.0));
+    }
+    rows.push(overflow);
 
     let name = "jobs_finished_total";
     let help = "Jobs that completed, failed or were cancelled while this process was leader.";

@@ -66,10 +66,8 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     }
     let look = timeout(QUERY_TIMEOUT, replica_queries::local_view(ctx)).await;
     let Ok(Ok(look)) = look else { return page.text };
-    if scraper.may_read_jobs {
-        let scraped_at = scraper.is_prometheus.then(ctx.shared.clock);
-        job_totals::render(look.rates.totals(), scraped_at, &mut page);
-    }
+    let scraped_at = scraper.is_prometheus.then(ctx.shared.clock);
+    job_totals::render(look.rates.totals(), scraped_at, scraper.may_read_jobs, &mut page);
     // Only the leader reports members, because no other node is in contact with all of them.
     // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue
     // once.

@@ -26,7 +26,7 @@ const JOB_METRICS: &str = "\
   one sees that 0. Requests without `X-Prometheus-Scrape-Timeout-Seconds` get the current values.
 - If the response with that 0 is lost, `rate()` misses the first jobs. A crash before the next
   scrape loses up to two scrape intervals of the new series.
-- `--open-metrics` does not cover these metrics: they need the right to read all jobs.
+- Without the right to read all jobs, a task appears as `(hidden N)`. Each process has its own N.
 ";
 
 fn assert_current(name: &str, page: &str) {

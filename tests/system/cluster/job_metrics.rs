@@ -150,14 +150,22 @@ fn task_names_are_escaped_and_bounded() {
 }
 
 #[test]
-fn open_metrics_reveal_no_task_name() {
+fn open_metrics_count_every_task_and_reveal_no_name() {
     let cluster = Cluster::start("job metrics", 1, &["--slots", "0", "--open-metrics"]);
-    expire(&cluster, ["payroll"]);
-    assert!(scrape(&cluster, 1, &[]).contains("payroll"));
+    expire(&cluster, ["payroll"; 3]);
+    expire(&cluster, ["bonus"; 2]);
+    expire(&cluster, [""]);
     // A proxy's header turns off the trust in the caller's uid.
-    let page = until("the queue metrics", || {
-        let page = http::request(cluster.addr(1), "GET", "/metrics", &["Via: proxy"], "").text();
-        page.contains("queue=\"default\"").then_some(page)
-    });
-    assert!(!page.contains("payroll") && !page.contains(FINISHED), "{page}");
+    let anonymous = &[PROMETHEUS[0], "Via: proxy"];
+    let failed = |headers: &[&str], tasks: [&str; 3]| {
+        let page = scrape(&cluster, 1, headers);
+        tasks.map(|task| totals(&page, "default", task)[1])
+    };
+    // Each kind of scraper sees the series start at zero.
+    for expected in [[0.0; 3], [3.0, 2.0, 1.0]] {
+        assert_eq!(failed(anonymous, ["(hidden 1)", "(hidden 2)", ""]), expected);
+        assert_eq!(failed(PROMETHEUS, ["payroll", "bonus", ""]), expected);
+    }
+    let page = scrape(&cluster, 1, anonymous);
+    assert!(!page.contains("payroll") && !page.contains("bonus"), "{page}");
 }

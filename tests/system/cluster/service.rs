@@ -252,22 +252,31 @@ fn every_subcommand_has_a_man_page_and_completion() {
     assert!(page("raftq-node.1").contains(r"\-\-config"));
 }
 
+/// An alert whose metric is missing never fires, and nothing says so.
 #[test]
-fn every_metric_of_alerts_and_dashboard_exists() {
-    let cluster = Cluster::start("service", 1, &[]);
+fn every_metric_of_alerts_and_dashboard_exists_with_and_without_a_token() {
+    let cluster = Cluster::start("service", 1, &["--open-metrics"]);
     cluster.ok(&["cron", "add", "tidy", "0 3 1 1 *", "--", "true"]);
     cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
-    let page = until("queues", || Some(scrape(&cluster, 1)).filter(|page| page.contains("mail")));
-    let served = page.lines().filter_map(|line| line.split([' ', '{']).next());
-    let served: BTreeSet<&str> = served.collect();
-    for text in [
-        include_str!("../../../scripts/package/monitoring/alerts.yml"),
-        include_str!("../../../scripts/package/monitoring/dashboard.json"),
-    ] {
-        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let named: BTreeSet<&str> = words.filter(|word| word.starts_with("raftq_")).collect();
-        assert!(named.len() > 10, "{named:?}");
-        assert_eq!(&named - &served, BTreeSet::new());
+    cluster.ok(&["submit", "--wait", "--meta", "task=charge", "--", "true"]);
+    // A proxy's header turns off the trust in the caller's uid.
+    let [trusted, anonymous] = ["", "Via: proxy\r\n"].map(|header| {
+        let request = format!("GET /metrics HTTP/1.0\r\n{header}\r\n");
+        until("queues", || Some(cluster.text(1, &request)).filter(|page| page.contains("\"mail\"")))
+    });
+    assert!(trusted.contains("charge") && !anonymous.contains("charge"), "{anonymous}");
+    for page in [trusted, anonymous] {
+        let served = page.lines().filter_map(|line| line.split([' ', '{']).next());
+        let served: BTreeSet<&str> = served.collect();
+        for text in [
+            include_str!("../../../scripts/package/monitoring/alerts.yml"),
+            include_str!("../../../scripts/package/monitoring/dashboard.json"),
+        ] {
+            let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let named: BTreeSet<&str> = words.filter(|word| word.starts_with("raftq_")).collect();
+            assert!(named.len() > 10, "{named:?}");
+            assert_eq!(&named - &served, BTreeSet::new());
+        }
     }
 }
 
