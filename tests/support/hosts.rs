@@ -158,6 +158,14 @@ impl Hosts {
         self.nodes[id - 1] = Some(node);
     }
 
+    pub fn kill(&mut self, id: usize) {
+        self.nodes[id - 1] = None;
+    }
+
+    pub fn addr(&self, id: usize) -> &str {
+        &self.addrs[id - 1]
+    }
+
     pub fn kill_all(&mut self) {
         self.nodes = [None, None, None];
     }

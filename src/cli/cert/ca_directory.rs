@@ -134,10 +134,25 @@ pub(super) fn local_nodes(dir: &Path) -> Result<Vec<(NodeId, String, PathBuf)>, 
 
 /// Returns all initial and invited nodes with their latest addresses.
 pub(in crate::cli) fn nodes(dir: &Path) -> Result<Nodes, Failure> {
-    let mut nodes = [joined(dir)?, node_list(&dir.join(PEERS))?].concat();
+    let mut nodes = [joined(dir)?, initial_nodes(dir)?].concat();
     collections::sort_by_key(&mut nodes, |(id, _)| *id);
     nodes.dedup_by_key(|(id, _)| *id);
     Ok(nodes)
+}
+
+/// Returns the nodes in the file `peers`, which only `cert init` creates.
+pub(super) fn initial_nodes(dir: &Path) -> Result<Nodes, Failure> {
+    let path = dir.join(PEERS);
+    node_list(&path).map_err(|failure| match path.exists() {
+        true => failure,
+        false => failure
+            .hint("Only the CA directory has this file. Run this command on the host with ca.key")
+            .hint(format!(
+                "If that host is lost, list the remaining nodes, as in --peers: echo \
+                 2=HOST:PORT,3=HOST:PORT > {}",
+                path.display()
+            )),
+    })
 }
 
 /// Returns the nodes that joined or moved after bootstrap.

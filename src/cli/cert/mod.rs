@@ -228,8 +228,9 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
         )
         .hint(format!("Renew it first: raftq cert reissue {}", dir.display()))
     })?;
-    let list = read(&dir.join(PEERS))?;
-    let Peers(peers) = values::peers(&list).map_err(|why| Failure::at(&dir.join(PEERS), why))?;
+    let peers = ca_directory::initial_nodes(dir)?;
+    // A file that was written by hand has white space, which must not get into an address.
+    let list = peer_list(&peers);
     let joined = joined(args)?;
     let joins_at = joined.iter().find(|(id, _)| id.0 == args.node).map(|(_, addr)| addr.clone());
     let peers = [joined, peers].concat();
@@ -277,6 +278,7 @@ fn cannot_invite(dir: &Path) -> Failure {
              directory into one node's --tls directory. Then run this command on that node's \
              host, with --tls set to that directory"
         ))
+        .hint("If ca.key is lost, replace the CA: raftq cert rotate --help")
         .hint("If there is no CA yet: raftq cert init --help")
 }
 

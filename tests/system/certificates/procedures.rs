@@ -63,3 +63,27 @@ fn cluster_returns_after_the_ca_expired_and_its_key_was_lost() {
     hosts.wait_whole();
     assert_contains(&hosts.run(WORKER_HOST, "raftq list"), "load");
 }
+
+#[test]
+fn survivors_replace_the_ca_and_its_lost_host() {
+    let mut hosts = Hosts::on_loopback();
+    hosts.found();
+    hosts.kill(1);
+    fs::remove_dir_all(hosts.dir("queue-a")).unwrap();
+    fs::create_dir(hosts.dir("queue-a")).unwrap();
+    let too_early = hosts.try_run("queue-c", "raftq cert rotate start tls");
+    assert_contains(&exits(1, &too_early), "> tls/peers");
+
+    // Node 2 comes last, so that its address is followed by the file's newline.
+    let peers =
+        procedure("peers").replace("2=queue-b.internal:7101", &format!("3={}", hosts.addr(3)));
+    hosts
+        .run("queue-c", &peers.replace("3=queue-c.internal:7101", &format!("2={}", hosts.addr(2))));
+    hosts.run("queue-c", &format!("NODES=2=queue-b\n{}", procedure("rotate")));
+    let invite = format!("raftq cluster invite 1 --at {} --tls tls", hosts.addr(1));
+    hosts.run("queue-c", &format!("{invite} > ../queue-a/ticket"));
+    let flags = "--slots 0 --segment 1MiB --data data --tls tls";
+    let _node = hosts.spawn("queue-a", &format!("raftq node --join @ticket --replace {flags}"));
+    hosts.run(WORKER_HOST, "raftq cluster ready --wait --timeout 60s");
+    hosts.run(WORKER_HOST, SUBMIT);
+}
