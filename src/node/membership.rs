@@ -130,7 +130,14 @@ impl Finding<'_> {
             observer: join.observer,
             replace: join.replace,
         });
-        let MembersChanged { id, voters, .. } = self.ask(&join.addrs, &change)?;
+        let mut addrs = join.addrs.clone();
+        if config.heal {
+            // The damaged log cannot name the members, and the host in `--join` may be long gone.
+            let peers = config.peers.iter().filter(|(id, _)| *id != config.id);
+            addrs.extend(peers.map(|(_, at)| at.clone()).filter(|at| !join.addrs.contains(at)));
+            addrs.truncate(SEEDS_MAX);
+        }
+        let MembersChanged { id, voters, .. } = self.ask(&addrs, &change)?;
         self.keeper.name(id).map_err(|error| format!("{}: {error}", config.data.display()))?;
         if join.replace {
             log::info!("this directory now belongs to node {id}");

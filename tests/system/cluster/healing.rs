@@ -222,6 +222,19 @@ fn damaged_node_names_the_file_heals_and_votes_again() {
 }
 
 #[test]
+fn healing_asks_the_peers_if_the_join_address_is_gone() {
+    let mut cluster = small("damage", 3);
+    fill(&cluster, 1000);
+    kill_with_snapshot(&mut cluster, 3);
+    DAMAGES[0].strike(&cluster.data(3), &mut fastrand::Rng::with_seed(7));
+    let gone = cluster.add_node();
+    let (gone, peers) = (cluster.addr(gone).to_owned(), cluster.peers());
+    let (peers, _gone) = peers.rsplit_once(',').unwrap();
+    cluster.spawn_bare(3, &["--id", "3", "--peers", peers, "--join", &gone, "--heal"]);
+    wait_healed(&cluster, 3);
+}
+
+#[test]
 fn damaged_identity_is_named_and_cannot_be_healed() {
     let mut cluster = small("identity damage", 3);
     cluster.kill(2);
