@@ -113,6 +113,8 @@ _PLACEHOLDER = re.compile(
     r"|%s|\{\}|\$?\{([a-z]{1,16}_)*[a-z]{1,16}\}|<([a-z]{1,16}_)*[a-z]{1,16}>"
 )
 _NUMBER_OR_DATE = re.compile(r"[0-9]{1,2}\.[0-9]{1,4}|[0-9]{1,4}(-[0-9]{1,2}){2}")
+# Any other character may separate a secret from the name of a file.
+_FILE = re.compile(r"[a-z0-9%./_-]*\.[a-z]+")
 _FIELD = re.compile(r"([a-z_]{1,16})([0-9]*)")
 _SERVER = re.compile(r"db.*|[0-9]{1,3}(\.[0-9]{1,3}){3}", re.DOTALL)
 _TWO_WORDS = re.compile(r"[a-z]{1,16} [a-z,.-]{1,16}( |\Z)")
@@ -206,7 +208,7 @@ def _is_harmless_parameter(value: str) -> bool:
     if field and field[1].rpartition("_")[2] in _FIELDS:
         return len(field[2]) <= 2 or field[1] == "sha"
     is_number = _SWITCH.fullmatch(value) or _NUMBER_OR_DATE.fullmatch(value)
-    is_file = "." in value and value.rpartition(".")[2] in _EXTENSIONS
+    is_file = bool(_FILE.fullmatch(value)) and value.rpartition(".")[2] in _EXTENSIONS
     return bool(is_number) or is_file or _is_setting(value)
 
 
@@ -254,4 +256,5 @@ def _suggests_login(name: str, flag: str, user: str, password: str, host: str) -
     if user in ("admin", "app", "root") or _SERVER.fullmatch(host):
         return True
     is_subdomain = host.count(".") > 1 and host[-1].isalpha()
-    return (is_subdomain or not _PLAIN_WORD.fullmatch(password)) and not _is_label(name)
+    signs = (is_subdomain, not _PLAIN_WORD.fullmatch(password))
+    return all(signs) if _is_label(name) else any(signs)

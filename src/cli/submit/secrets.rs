@@ -278,12 +278,14 @@ fn is_harmless_parameter(rest: &str) -> bool {
     let is_field = is_word(stem, "_")
         && is_listed(stem.rsplit('_').next().unwrap_or_default(), FIELDS)
         && (digits.len() <= 2 || stem == "sha");
+    // Any other character may separate a secret from the name of a file.
+    let is_path = value.chars().all(|it| it.is_ascii_alphanumeric() || "%-./_".contains(it));
     is_setting(value)
         || is_switch(value)
         || is_field
         || is_number(value, '.', &[2, 4])
         || is_number(value, '-', &[4, 2, 2])
-        || value.rsplit_once('.').is_some_and(|(_, it)| is_listed(it, EXTENSIONS))
+        || is_path && value.rsplit_once('.').is_some_and(|(_, it)| is_listed(it, EXTENSIONS))
 }
 
 /// Checks the text after the name of a header, which may instead be the topic of a sentence.
@@ -391,7 +393,7 @@ fn suggests_login(name: &str, flag: &str, user: &str, password: &str, host: &str
         || host.starts_with("DB")
         || is_number(&host, '.', &[3; 4])
         || ["admin", "app", "root"].contains(&user)
-        || (is_subdomain || !is_plain) && !is_label(name)
+        || if is_label(name) { is_subdomain && !is_plain } else { is_subdomain || !is_plain }
 }
 
 #[cfg(test)]
