@@ -9,7 +9,7 @@
 //! take months, so those inputs are *evicted* if an unfinished reader needs their space.
 //!
 //! From [`Level::ELEMENTS`] on, the readers of an array are also readers of its elements. An
-//! element without a reader may become a spare (`spares.rs`), which yields to every input.
+//! element without a reader may become a spare (`arrays/spares.rs`), which yields to inputs.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -4,6 +4,8 @@
 //! An array accepts its elements only in order, so its count of members tells a client where an
 //! interrupted submit resumes, even if those members were purged.
 
+mod spares;
+
 use std::collections::BTreeSet;
 
 use crate::jobs::bulk::RetryMode;

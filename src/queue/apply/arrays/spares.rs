@@ -22,7 +22,7 @@ impl Machine {
     /// Keeps an element of a completed array if the budget allows it. Returns whether the job must
     /// not be purged yet. To make room, one call evicts at most one older spare, and the caller
     /// comes back to this job later.
-    pub(super) fn retain_as_spare(&mut self, id: JobId) -> bool {
+    pub(in crate::queue::apply) fn retain_as_spare(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|_| self.level >= Level::ARRAY_RESULTS);
         let Some(job) = job.filter(|job| self.completed_array_of(job).is_some()) else {
             return false;
@@ -42,13 +42,13 @@ impl Machine {
     }
 
     /// Returns whether spares are kept for an array that was purged, or is no longer completed.
-    pub(super) fn has_orphaned_spares(&self, array: JobId) -> bool {
+    pub(in crate::queue::apply) fn has_orphaned_spares(&self, array: JobId) -> bool {
         self.indexes.results().first_spare_of(array).is_some()
             && self.jobs.get(&array).is_none_or(|job| job.status != Status::Completed)
     }
 
     /// Returns a spare that has outlived its array, or whose space is needed.
-    pub(super) fn excess_spare(&self) -> Option<JobId> {
+    pub(in crate::queue::apply) fn excess_spare(&self) -> Option<JobId> {
         let results = self.indexes.results();
         let oldest = results.spares().next()?;
         if let Some(array) = self.relations.first_array_with_orphans() {
@@ -64,14 +64,14 @@ impl Machine {
     }
 
     /// Returns `false` if there is no spare.
-    pub(super) fn evict_oldest_spare(&mut self) -> bool {
+    pub(in crate::queue::apply) fn evict_oldest_spare(&mut self) -> bool {
         let Some(id) = self.indexes.results().spares().next() else { return false };
         self.evict_spare(id);
         true
     }
 
     /// Purges a spare, or passes it on to a reader that was submitted later.
-    pub(super) fn evict_spare(&mut self, id: JobId) {
+    pub(in crate::queue::apply) fn evict_spare(&mut self, id: JobId) {
         if self.retain_for_reader(id) {
             return;
         }
