@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 pub(crate) use pool::{BlockingTask, Pool};
 
 /// Runs reads of the queue and file operations.
+#[cfg(any(feature = "server", test))]
 static BLOCKING: Pool = Pool::new("blocking");
 
 /// Runs DNS lookups, which can block for seconds.
@@ -50,6 +51,7 @@ pub(crate) fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> J
 }
 
 /// Starts `work` on a thread that may block.
+#[cfg(any(feature = "server", test))]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BlockingTask<T> {
