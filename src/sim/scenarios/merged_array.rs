@@ -46,10 +46,14 @@ pub(super) fn run(scenario: &mut Scenario) -> Result<(), Violation> {
         let jobs = elements.iter().copied().chain([merge]);
         let ids: Vec<_> = jobs.filter(|id| status(machine, *id) == Some(Status::Failed)).collect();
         if ids.is_empty() {
-            return scenario
-                .wait_until("the elements to be purged after their reader finished", &|machine| {
-                    elements.iter().filter_map(|id| machine.job(*id)).count() < 2
-                });
+            return scenario.wait_until(
+                "the elements to be purged after their reader finished",
+                &|machine| {
+                    // A completed array that is still kept also keeps its elements.
+                    status(machine, array) == Some(Status::Completed)
+                        || elements.iter().filter_map(|id| machine.job(*id)).count() < 2
+                },
+            );
         }
         scenario.call(Request::RetryJobs { ids })?;
     }
