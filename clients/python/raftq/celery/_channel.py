@@ -17,10 +17,10 @@ from kombu.exceptions import ChannelError, OperationalError
 from kombu.transport.base import StdChannel
 from kombu.utils import json
 
-from .._core import PERMISSION_DENIED, RaftqError, Report, _warn
+from .._core import Report, _warn
 from . import _history, _jobs, _retries, _routing
 from ._broadcasts import ANNOUNCES, BROADCASTS, EVENTS, REPLIES
-from ._cluster import in_background, kombu_errors
+from ._cluster import Cluster, in_background, kombu_errors
 from ._consumer import JobConsumer
 from ._intake import Delivery
 from ._messages import (
@@ -49,6 +49,8 @@ NOT_DURABLE = (
     "queue {} is not durable, because exchange {} is a fanout: each running consumer gets every "
     "message, and none is stored. Use a topic exchange, or set auto_delete"
 )
+NOT_STORED = "only publishers that declare a queue may use its bindings, since storing them failed"
+NOT_ROUTED = "only running no_ack consumers get a transient message, since reading bindings failed"
 
 Callback = Callable[[Any], object]
 
@@ -181,11 +183,16 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._store_declared(queue, {binding})
 
     def _store_declared(self, queue: str, bindings: set[Binding], has_acks: bool = False) -> None:
-        cluster, is_temporary = self.transport.cluster, queue in self.transport.temporary_queues
+        is_temporary = queue in self.transport.temporary_queues
+
+        def store(binding: Binding, cluster: Cluster) -> None:
+            is_acknowledged = has_acks and binding.type == "topic"
+            self._router.store_declared(cluster, binding, is_temporary, is_acknowledged)
+
         for it in bindings:
             if not _feed(it.exchange, it.type) and not _is_events(it.exchange, it.type):
-                is_topic = it.type == "topic"
-                self._router.store_declared(cluster, it, is_temporary, has_acks and is_topic)
+                # A consumer has to start on a full cluster too, in order to drain it.
+                self.transport.cluster.try_to(functools.partial(store, it), NOT_STORED)
 
     @kombu_errors()
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: object) -> None:
@@ -253,10 +260,12 @@ class Channel(StdChannel):  # type: ignore[misc]
         is_event = not is_task and _is_events(exchange, kind)
         if kind == "topic" and properties.get("delivery_mode") == TRANSIENT and not is_task:
             # Consumers with `no_ack` rely on this broadcast, which needs no token for their queue.
-            bindings = set() if is_event else self._router.route_transient(cluster, exchange, key)
-            queued = self._publish_if_permitted(message, {it.queue for it in bindings})
+            route = functools.partial(self._router.route_transient, exchange=exchange, key=key)
+            is_brief = self.transport.broadcaster.buffers_events  # Otherwise both await an outage.
+            found = None if is_event else cluster.try_to(route, NOT_ROUTED, is_brief)
+            queued = self._publish_copies(message, {it.queue for it in found or ()})
             return broadcast(EVENTS, {**message, QUEUED: queued} if queued else message, is_event)
-        bindings, others = self._router.route(cluster, exchange, key)
+        bindings, others = self._router.route(cluster, exchange, key, is_task)
         if any(binding.type == "fanout" for binding in bindings):
             broadcast(BROADCASTS, message, False)
         elif queues := {binding.queue for binding in bindings or others}:
@@ -265,8 +274,10 @@ class Channel(StdChannel):  # type: ignore[misc]
             extra = {binding.queue for binding in others}
             implied = self._router.binding(key, exchange, key)
             if not is_task and implied.is_implied() and key not in queues:
-                extra.update([key] if _jobs.has_workers(cluster, valid_name(key)) else [])
-            self._publish_if_permitted(message, extra - queues)
+                has_workers = functools.partial(_jobs.has_workers, queue=valid_name(key))
+                if cluster.try_to(has_workers, f"queue {key} may miss messages"):
+                    extra.add(key)
+            self._publish_copies(message, extra - queues)
         elif is_event:
             broadcast(EVENTS, message, True)
         elif is_task:  # AMQP drops a message without a route, but a task is valuable.
@@ -275,17 +286,17 @@ class Channel(StdChannel):  # type: ignore[misc]
                 "name the task's queue, or start a worker that consumes it"
             )
 
-    def _publish_if_permitted(self, message: Envelope, queues: set[str]) -> list[str]:
+    def _publish_copies(self, message: Envelope, queues: set[str]) -> list[str]:
         """Returns those that got it. The message has another route, which has to keep working."""
-        queued = []
+
+        def publish(queue: str, cluster: Cluster) -> None:
+            _jobs.publish(cluster, valid_name(queue), message)
+            queued.append(queue)
+
+        queued: list[str] = []
         for queue in sorted(queues):
-            try:
-                _jobs.publish(self.transport.cluster, valid_name(queue), message)
-                queued.append(queue)
-            except RaftqError as error:
-                if error.code != PERMISSION_DENIED:
-                    raise
-                _warn(f"celery publish {queue}", f"queue {queue} misses a message: {error}")
+            loss = f"queue {queue} misses messages"
+            self.transport.cluster.try_to(functools.partial(publish, queue), loss)
         return queued
 
     # Consuming.
@@ -333,10 +344,7 @@ class Channel(StdChannel):  # type: ignore[misc]
 
     def _renew(self, queue: str, has_acks: bool, stop: threading.Event) -> None:
         while not stop.wait(_routing.RENEWAL_S):
-            try:
-                self._store_declared(queue, set(self._router.bindings.get(queue, ())), has_acks)
-            except RaftqError as error:
-                _warn("celery bindings", f"cannot renew the bindings of queue {queue}: {error}")
+            self._store_declared(queue, set(self._router.bindings.get(queue, ())), has_acks)
 
     def basic_cancel(self, consumer_tag: str, **_: object) -> None:
         queue = self._consumers.pop(consumer_tag, None)

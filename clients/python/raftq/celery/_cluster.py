@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import unquote, urlsplit
 
 from celery import current_task
 from kombu.exceptions import OperationalError
 
-from .._core import PERMISSION_DENIED, UNAUTHENTICATED, Client, RaftqError, _checked_lease
+from .._core import PERMISSION_DENIED, UNAUTHENTICATED, Client, RaftqError, _checked_lease, _warn
 
 DEFAULT_PORT = 7101
 DEFAULT_LEASE = "30s"
 # The timeout of a request from inside a task. If that fails, a retry or a chain is cut short.
 TASK_TIMEOUT_S = 60.0
+# The timeout of a request that its caller can do without, and the pause after it has expired.
+BRIEF_TIMEOUT_S, BRIEF_PAUSE_S = 2.0, 5.0
 TOKEN_ADVICE = (
     ". A Celery worker needs a worker's token in RAFTQ_TOKEN, and a submitter's token in the "
     "broker URL. See docs/celery.md"
 )
+
+T = TypeVar("T")
 
 
 class Unavailable(ConnectionError):
@@ -80,6 +86,8 @@ class Cluster:
         self._task_client = Client(settings.addrs, TASK_TIMEOUT_S, token=settings.token)
         # An attempt belongs to the environment's token, with which its worker has registered.
         self.worker_client = Client(settings.addrs, TASK_TIMEOUT_S)
+        self._brief_client = self.new_client()
+        self._pauses: dict[str, float] = {}  # the end of each, by loss
 
     @property
     def client(self) -> Client:
@@ -91,6 +99,29 @@ class Cluster:
         client = Client(self.settings.addrs, token=self.settings.token)
         client._leader = self.client._leader
         return client
+
+    def try_to(self, action: Callable[[Cluster], T], loss: str, is_brief: bool = True) -> T | None:
+        """Logs `loss` and returns None if the action fails.
+
+        A brief action has a short timeout. After that, those with the same `loss` are skipped for a
+        while, so that a full or silent cluster does not delay each call.
+        """
+        cluster = self
+        if is_brief:
+            if time.monotonic() < self._pauses.get(loss, 0.0):
+                return None
+            cluster, client = copy.copy(self), self._brief_client
+            client.timeout, client._leader = BRIEF_TIMEOUT_S, self.client._leader
+            cluster._client = cluster._task_client = client
+        try:
+            return action(cluster)
+        except (RaftqError, ValueError) as error:
+            _warn(f"celery {loss}", f"{loss}: {error}")
+            if isinstance(error, RaftqError) and not error.is_final():
+                now = time.monotonic()
+                pauses = {key: end for key, end in self._pauses.copy().items() if end > now}
+                self._pauses = {**pauses, loss: now + BRIEF_PAUSE_S}
+            return None
 
 
 def is_in_task() -> bool:

@@ -32,7 +32,7 @@ BINDINGS_MAX = 10_000
 DECLARED_MAX = 1_000
 # The binding of an `auto_delete` queue expires unless a consumer renews it.
 TEMPORARY_S, RENEWAL_S = 900.0, 300.0
-# Only a longer list is cached, since a publisher misses new bindings meanwhile.
+# A cached list lacks new bindings, so only tasks use one, unless the list is longer than this.
 UNCACHED_MAX, CACHE_S = 100, 5.0
 DEFAULT_EVENT_EXCHANGE = "celeryev"
 
@@ -83,14 +83,17 @@ class Router:
     def binding(self, queue: str, exchange: str, key: str) -> Binding:
         return Binding(exchange, self.types.get(exchange, "direct"), key or "", queue)
 
-    def route(self, cluster: Cluster, exchange: str, key: str) -> tuple[set[Binding], set[Binding]]:
+    def route(
+        self, cluster: Cluster, exchange: str, key: str, is_task: bool = False
+    ) -> tuple[set[Binding], set[Binding]]:
         """Returns the bindings that match: those that 0.5.0 also uses, and the others."""
+        matching = functools.partial(self._matching, cluster, is_task=is_task)
         found = self._own(exchange, key)
-        found |= {it.binding for it in self._matching(cluster, CONSUMED, exchange, key, found)}
+        found |= {it.binding for it in matching(CONSUMED, exchange, key, found)}
         implied = self.binding(key, exchange, key)
         if implied.is_implied() and not found:
             found = {implied}
-        others = {it.binding for it in self._matching(cluster, DECLARED, exchange, key, found)}
+        others = {it.binding for it in matching(DECLARED, exchange, key, found)}
         return found, others - found
 
     def route_transient(self, cluster: Cluster, exchange: str, key: str) -> set[Binding]:
@@ -143,29 +146,37 @@ class Router:
         return {it for it in own if it.exchange == exchange and it.matches(key)}
 
     def _matching(
-        self, cluster: Cluster, kind: str, exchange: str, key: str, found: set[Binding]
+        self,
+        cluster: Cluster,
+        kind: str,
+        exchange: str,
+        key: str,
+        found: set[Binding],
+        is_task: bool = False,
     ) -> list[Stored]:
         """A cached list counts only if the message has a route."""
 
         def select(stored: list[Stored]) -> list[Stored]:
             return [it for it in stored if it.binding.matches(key) and it.expiry >= time.time()]
 
-        if (cached := self._cached(kind, exchange)) and ((matching := select(cached)) or found):
+        cached = self._cached(kind, exchange, is_task)
+        if cached is not None and ((matching := select(cached)) or found):
             return matching
         return select(self._read(cluster, kind, exchange))
 
-    def _cached(self, kind: str, exchange: str) -> list[Stored]:
+    def _cached(self, kind: str, exchange: str, is_task: bool = False) -> list[Stored] | None:
         expiry, stored = self._cache.get(hashed_id(kind, exchange), (0.0, []))
-        return stored if time.monotonic() < expiry else []
+        is_usable = is_task or len(stored) > UNCACHED_MAX
+        return stored if is_usable and time.monotonic() < expiry else None
 
     def _read(self, cluster: Cluster, kind: str, exchange: str) -> list[Stored]:
         batch = hashed_id(kind, exchange)
         try:
             jobs = cluster.client.list("pending", limit=BINDINGS_MAX + 1, batch=batch)
         except RaftqError as error:
-            if error.code == NOT_FOUND:
-                return []
-            raise
+            if error.code != NOT_FOUND:
+                raise
+            jobs = []
         if len(jobs) > BINDINGS_MAX:
             raise ValueError(f"exchange {exchange} has more than {BINDINGS_MAX} bindings")
         stored = []
@@ -177,8 +188,7 @@ class Router:
             )
             is_acknowledged = kind == CONSUMED or "acknowledged" in meta
             stored.append(Stored(binding, job["id"], is_acknowledged, expiry))
-        if len(stored) > UNCACHED_MAX:
-            self._cache[batch] = (time.monotonic() + CACHE_S, stored)
+        self._cache[batch] = (time.monotonic() + CACHE_S, stored)
         return stored
 
 

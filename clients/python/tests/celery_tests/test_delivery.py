@@ -18,7 +18,7 @@ from celery_exchanges import CASES, drain, import_released, listen, run, unpack_
 from celery_support import DEADLINE_S, Shop, unique, until, value
 from kombu.exceptions import OperationalError
 from raftq import Client, _core
-from raftq.celery import MessageTooLarge, _broadcasts, _requests, _routing
+from raftq.celery import MessageTooLarge, _broadcasts, _cluster, _requests, _routing
 
 TRANSPORT = "raftq.celery:Transport"
 SEED, SAMPLE = 1, 24
@@ -49,6 +49,9 @@ class Case(unittest.TestCase):
         cls.addClassCleanup(cls.shop.close)
         cls.released = unpack_released(cls.shop.folder)
         cls.old = import_released(cls.released)
+        patient = mock.patch.object(_cluster, "BRIEF_TIMEOUT_S", DEADLINE_S, create=True)
+        cls.addClassCleanup(patient.stop)
+        patient.start()
 
     def connect(self, transport=TRANSPORT, token=""):
         url = f"raftq://:{token}@{self.shop.addr(1)}"
@@ -169,6 +172,96 @@ class Exchanges(Case):
         kombu.Queue(unique("forbidden"), exchange, "k")(self.connect()).declare()
         token = self.shop.cli("token", "add", unique("token"), "--queue", "celery.*").strip()
         self.assertRaises(OperationalError, publish, self.connect(token=token), exchange, "k", 1)
+
+    def test_tasks_with_a_route_use_cached_bindings(self):
+        exchange, writing = kombu.Exchange(unique("x"), "topic"), self.connect()
+        queues = [kombu.Queue(unique("q"), exchange, key)(self.connect()) for key in "aab"]
+
+        def send(key):
+            headers = {"task": "note", "id": str(uuid.uuid4())}
+            publish(writing, exchange, key, [[], {}, {}], headers=headers)
+
+        queues[1].declare()
+        queues[0](writing).declare()
+        with mock.patch.object(_routing, "CACHE_S", 3600):
+            send("a")
+            with mock.patch.object(Client, "list", side_effect=AssertionError):
+                send("a")
+            queues[2].declare()
+            send("b")  # It has no route in the cache.
+            late = kombu.Queue(unique("q"), exchange, "a")(self.connect())
+            late.declare()
+            publish(writing, exchange, "a", "not a task")
+        self.assertEqual([it.purge() for it in (*queues, late)], [3, 3, 1, 1])
+
+
+class Degraded(Case):
+    """What needed no request in 0.5.0 neither raises nor waits for long."""
+
+    def setUp(self):
+        self.shop = Shop()
+        self.addCleanup(self.shop.close)
+        for patch in (
+            mock.patch.multiple(_cluster, BRIEF_TIMEOUT_S=0.3, BRIEF_PAUSE_S=3600, create=True),
+            mock.patch.dict(_core._frames._warned, clear=True),
+        ):
+            self.addCleanup(patch.stop)
+            patch.start()
+
+    def test_consumers_start_on_a_full_cluster(self):
+        shop, exchange = self.shop, kombu.Exchange("orders")
+        durable = kombu.Queue("durable", exchange, "a")
+        temporary, polled = (kombu.Queue(it, exchange, it, auto_delete=True) for it in "bc")
+        with self.connect(self.old) as earlier:
+            listen(earlier, durable, False)
+        for queue in (durable, temporary, polled):
+            publish(self.connect(), None, queue.name, queue.name)
+        shop.cli("cluster", "limits", "--resident-max", "1MiB")
+        with Client(shop.addrs, 1) as client, self.assertRaises(_core.RaftqError) as caught:
+            for _ in range(100):
+                client.submit_batch([{"payload": b"", "queue": "backlog"}] * 500)
+                client.submit(payload=b"", queue="backlog")
+        self.assertEqual(caught.exception.code, _core.RESOURCE_EXHAUSTED)
+        with self.assertLogs("raftq", "WARNING"):
+            reading = self.connect()
+            lists = listen(reading, durable, False), listen(reading, temporary, True)
+            polled(reading).declare()
+            self.assertEqual(polled(self.connect()).get(no_ack=True).payload, "c")
+        self.assertEqual([drain(reading, it, 1) for it in lists], [["durable"], ["b"]])
+
+    def test_buffered_broadcast_and_temporary_queue_do_not_wait_for_an_outage(self):
+        exchange, writing = kombu.Exchange("orders", "topic"), self.connect()
+        producer, broadcaster = kombu.Producer(writing, exchange), writing.transport.broadcaster
+        producer.declare()
+        broadcaster.buffers_events, broadcaster._sender = True, mock.Mock()  # It only buffers.
+        self.shop.kill()
+        spy = mock.patch.object(Client, "list", autospec=True, side_effect=Client.list)
+        with spy as reads, self.assertLogs("raftq", "WARNING") as logs:
+            for number in range(10):
+                producer.publish(number, "a", delivery_mode=1)
+                kombu.Queue(unique("q"), exchange, "#", auto_delete=True)(writing).declare()
+        self.assertEqual((len(broadcaster._events), reads.call_count, len(logs.output)), (10, 2, 2))
+
+    def test_failed_copy_spares_the_other_routes(self):
+        exchange, reading = kombu.Exchange("orders", "topic"), self.connect(self.old)
+        live = listen(reading, kombu.Queue("live", exchange, "#", auto_delete=True), True)
+        with self.connect(self.old) as earlier:
+            for name in ("full", "other"):
+                listen(earlier, kombu.Queue(name, exchange, "#"), False)
+        call = Client.call
+
+        def reject(client, kind, body, *args):
+            if kind == _core.SUBMIT_JOB and body["queue"] == "full":
+                raise _core.Refused("full", _core.RESOURCE_EXHAUSTED)
+            return call(client, kind, body, *args)
+
+        _cluster.BRIEF_TIMEOUT_S = DEADLINE_S
+        with mock.patch.object(Client, "call", reject), self.assertLogs("raftq") as logs:
+            for number in range(2):
+                publish(self.connect(), exchange, "a", number, delivery_mode=1)
+        self.assertIn("queue full misses", str(logs.output))
+        self.assertEqual(drain(reading, live, 2), [0, 1])
+        self.assertEqual(kombu.Queue("other")(reading).purge(), 2)
 
 
 class Publishing(Case):
