@@ -43,6 +43,7 @@ GRACE_MS_MIN = GRACE_MS - 20
 
 # How long a running step can delay the abort after the grace period.
 STEP_WAIT_MS_MAX = 5000
+STEP_WAIT_MS_MIN = STEP_WAIT_MS_MAX - 40  # after the rounding of both timers
 
 
 class Violation(NamedTuple):
@@ -161,9 +162,9 @@ class Checker:
         return end["ms"] - self.stops[attempt.start["worker"]]["ms"] >= GRACE_MS_MIN
 
     def has_outlasted_wait(self, attempt: Attempt, end: dict) -> bool:
-        # Half of the wait is left for the save.
         late_ms = end["ms"] - self.stops[attempt.start["worker"]]["ms"] - GRACE_MS
-        return late_ms > STEP_WAIT_MS_MAX // 2
+        # A step that has returned needs time for its save: half of the wait.
+        return late_ms > (STEP_WAIT_MS_MAX // 2 if end["outcome"] == "ok" else STEP_WAIT_MS_MIN)
 
     def check_jobs(self, program):
         for job in program["jobs"]:

@@ -3,7 +3,14 @@
 import unittest
 
 import generator
-from checker import GRACE_MS_MIN, LATE_JOB_MS, LATE_JOBS_MAX, STEP_WAIT_MS_MAX, check
+from checker import (
+    GRACE_MS_MIN,
+    LATE_JOB_MS,
+    LATE_JOBS_MAX,
+    STEP_WAIT_MS_MAX,
+    STEP_WAIT_MS_MIN,
+    check,
+)
 
 STEP = {"op": "step", "name": "a"}
 STOP = {"event": "stop", "worker": "worker-1", "ms": 0}
@@ -100,8 +107,8 @@ class Deploys(Case):
         return judge(first + whole(2))
 
     def test_running_step_has_a_wait_after_the_grace(self):
-        ms = generator.GRACE_MS + STEP_WAIT_MS_MAX // 2
-        for outcome in ("aborted", "ok"):
+        for outcome, wait_ms in (("aborted", STEP_WAIT_MS_MIN), ("ok", STEP_WAIT_MS_MAX // 2)):
+            ms = generator.GRACE_MS + wait_ms
             self.expect(self.interrupted(outcome, ms), 3)
             self.expect(self.interrupted(outcome, ms + 1), excused=1)
 
