@@ -22,6 +22,7 @@ mod corpus;
 mod linear;
 mod manual;
 mod memory;
+mod message_text;
 mod payloads;
 mod raft;
 mod replica;
