@@ -4,8 +4,8 @@
 //! has moved. The node records its listen address when it first uses the ticket. Only a later
 //! change of that address counts as a move.
 //!
-//! An entry in `--peers` can differ for two reasons as well: the node has moved there, or the list
-//! is older than the ticket. The address that leads to this process is the right one.
+//! The same holds for the node's entry in `--peers`, which may also be older than the ticket. A
+//! changed entry wins, unless only the other address leads to this process.
 
 use std::fs;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
@@ -17,7 +17,10 @@ use crate::format::values;
 use crate::storage::identity;
 
 /// The file in the TLS directory that holds the ticket's address and the first listen address.
-const RECORD: &str = "ticket-listen";
+const LISTEN_RECORD: &str = "ticket-listen";
+
+/// The same for the first entry in `--peers`, which is empty if there was none.
+const ENTRY_RECORD: &str = "ticket-peers";
 
 /// The node's own address in an explicit `--peers`.
 pub(super) struct PeersEntry {
@@ -55,16 +58,21 @@ pub(super) fn advertised(
     data: &Path,
     tls: &Path,
 ) -> String {
-    let record = tls.join(RECORD);
     let has_started = data.join(identity::NAME).exists();
-    let first_listen = read_record(&record, ticket_addr).filter(|_| has_started);
-    let moved = first_listen.as_deref().filter(|first| *first != listen);
-    let moved = moved.map(|first| after_move(ticket_addr, first, listen));
-    if first_listen.is_none() {
-        // If the directory is read-only, the user must pass `--advertise` after moving the node.
-        // The warning below explains this.
-        let _is_read_only = fs::write(&record, format!("{ticket_addr} {listen}\n")).is_err();
-    }
+    let first_if_changed = |record: &str, value: &str| {
+        let record = tls.join(record);
+        let first = read_record(&record, ticket_addr).filter(|_| has_started);
+        if first.is_none() {
+            // If the directory is read-only, the user must pass `--advertise` after moving the
+            // node. The warning below explains this.
+            let _is_read_only = fs::write(&record, format!("{ticket_addr} {value}\n")).is_err();
+        }
+        first.filter(|first| first != value)
+    };
+    let moved = first_if_changed(LISTEN_RECORD, listen);
+    let moved = moved.map(|first| after_move(ticket_addr, &first, listen));
+    let first_entry = first_if_changed(ENTRY_RECORD, entry.as_ref().map_or("", |it| &it.addr));
+    let entry = entry.filter(|_| first_entry.is_some());
     let entry = entry.filter(|it| it.replaces(moved.as_deref().unwrap_or(ticket_addr), listen));
     if let Some(addr) = entry.map(|it| it.addr).or(moved) {
         return addr;
@@ -79,7 +87,7 @@ pub(super) fn advertised(
     ticket_addr.to_owned()
 }
 
-/// Returns the recorded listen address. A record for a different ticket address is ignored.
+/// Returns the recorded address. A record for a different ticket address is ignored.
 fn read_record(path: &Path, ticket_addr: &str) -> Option<String> {
     let text = fs::read_to_string(path).ok()?;
     let (addr, listen) = text.strip_suffix('\n')?.split_once(' ')?;
@@ -123,6 +131,25 @@ fn reaches(addr: &str, listen: &str) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_changed_peers_entry_is_a_move() {
+        let dir = std::env::temp_dir().join(format!("raftq-ticket-{}", std::process::id()));
+        fs::create_dir_all(&dir).unwrap();
+        let (nat, private, moved) = ("192.0.2.1:7101", "127.0.0.1:7101", "127.0.0.2:7101");
+        let start = |addr: &str| {
+            let entry = PeersEntry { addr: addr.into(), is_initial: false };
+            let addr = advertised(nat, Some(entry), "0.0.0.0:7101", &dir, &dir);
+            fs::write(dir.join(identity::NAME), "").unwrap();
+            addr
+        };
+        let addrs = [private, private, moved, moved].map(start);
+        // A directory of 0.5.0 has no record of the entry.
+        fs::remove_file(dir.join(ENTRY_RECORD)).unwrap();
+        let upgraded = start(private);
+        fs::remove_dir_all(&dir).unwrap();
+        assert_eq!((addrs, upgraded), ([nat, nat, moved, moved].map(String::from), nat.into()));
+    }
 
     #[test]
     fn peers_entry_wins_unless_it_is_outdated() {
