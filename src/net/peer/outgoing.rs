@@ -238,13 +238,21 @@ impl Pause {
 /// Maintains the link to a peer until its queue is dropped. Names are resolved on each dial.
 pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: Outbox) {
     let mut pause = Pause(PAUSE_MIN);
-    let mut last_error = String::new();
-    while !outbox.queue.is_closed() {
+    let (mut last_error, mut is_second_pass) = (String::new(), false);
+    'link: while !outbox.queue.is_closed() {
         let addrs = target.addrs();
+        let may_fall_back = std::mem::take(&mut is_second_pass);
         for (place, addr) in addrs.iter().enumerate() {
             let version = ctx.shared.tls.as_ref().map(|tls| tls.ca_version());
             match dial(&ctx, to, addr, &target).await {
                 _ if outbox.queue.is_closed() => return,
+                // The node may have started since its first address failed, which must not be
+                // reported as outdated.
+                Ok(_) if place > 0 && !may_fall_back => {
+                    target.lose();
+                    is_second_pass = true;
+                    continue 'link;
+                }
                 Ok(Called { frames, socket, .. }) => {
                     let how = if socket.is_some() { "" } else { ", encrypted" };
                     log::info!("linked to node {to} at {addr}{how}");
