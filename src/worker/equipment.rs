@@ -179,7 +179,10 @@ impl EquipmentArgs {
             let created = self.in_output_dir(move |_parent| {
                 let created = dir.create();
                 suspended.resume();
-                created.map_err(|error| format!("cannot create {}: {error}", dir.path().display()))
+                created
+                    .map_err(|error| format!("cannot create {}: {error}", dir.path().display()))
+                    // The start may have continued without this result.
+                    .inspect_err(|error| log::warn!("{error}"))
             });
             created.transpose()?;
         }
