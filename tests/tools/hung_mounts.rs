@@ -124,7 +124,7 @@ fn node_stops_while_its_certificates_hang() {
     ends(0, &mut host.raftq(&format!("cert init --peers 1={} tls", host.addr)));
     let mut node = host.start(&host.node("--data data --tls tls --slots 0"));
     node.wait_for("listens on");
-    ends(0, &mut host.shell("ln -s ../hung/x tls/new; mv -T tls/new tls/node.crt"));
+    ends(0, &mut host.shell("ln -sfT ../hung/x tls/node.crt"));
     node.signal(Signal::HUP);
     node.wait_for("tls does not respond");
     node.signal(Signal::TERM);
