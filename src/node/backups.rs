@@ -156,7 +156,7 @@ impl Saver {
     }
 
     /// Creates the directory, and returns the time of the last success. The node neither waits for
-    /// this nor stops after an error, because one bad mount could keep a majority of the nodes down.
+    /// this nor stops after an error, because one bad mount could keep most nodes down.
     fn open(&self) -> Option<Millis> {
         if let Err(error) = prepare(&self.dir) {
             let dir = self.dir.display();

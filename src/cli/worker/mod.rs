@@ -463,7 +463,7 @@ fn work(options: &WorkerOptions, session: &Session) -> Outcome {
     outcome.inspect_err(|failure| lifecycle.failed(&failure.message))
 }
 
-/// Waits for the paths without which the worker could finish no job. [`check`] reports their errors.
+/// Waits for the paths without which the worker could finish no job. [`check`] reports errors.
 fn await_paths(options: &WorkerOptions) {
     if let Some(dir) = &options.args.data {
         hung_paths::await_response("--data", dir);
